@@ -32,7 +32,7 @@ async def plan_change(request: ChangeRequest, *, verbose: bool) -> int:
     """
     client, settings = await with_worker()
     async with busy(f"asking a worker about {request.cluster}"):
-        plan = await _ask(client, settings, request)
+        plan = await ask_plan(client, settings, request)
     if not print_answer({**asdict(plan), "checks": _shown(plan.checks), "verdict": _verdict(plan.checks) or "go"}):
         found = {check.name: check.verdict.text for check in plan.checks}
         can = _CAN[request.verb].format(name=request.subject, old=request.leaving, cluster=request.cluster)
@@ -48,7 +48,7 @@ async def plan_apply(request: ApplyRequest, *, verbose: bool) -> int:
         plan: ApplyPlan = await ask(client, settings, "PlanApply", lambda: ApplyPlan, request, cluster=request.cluster)
         first: tuple[Check, ...] = ()
         if plan.steps and _verdict(plan.checks) != "refuse":
-            first = (await _ask(client, settings, request.change(plan.steps[0]))).checks
+            first = (await ask_plan(client, settings, request.change(plan.steps[0]))).checks
     checks = (*plan.checks, *(check for check in first if check not in plan.checks))
     verdict = _verdict(checks) or ("go" if plan.steps else "no-changes")
     shown = {"checks": _shown(plan.checks), "first": _shown(first), "verdict": verdict}
@@ -63,7 +63,8 @@ async def plan_apply(request: ApplyRequest, *, verbose: bool) -> int:
     return _code(checks)
 
 
-async def _ask(client: Client, settings: Settings, request: ChangeRequest) -> Plan:
+async def ask_plan(client: Client, settings: Settings, request: ChangeRequest) -> Plan:
+    """The preflight of a change, by a worker. Raises CommandError where there is no answer."""
     sent = PlanRequest(verb=request.verb, request=request.model_dump(mode="json"))
     return await ask(client, settings, "PlanChange", lambda: Plan, sent, cluster=request.cluster)
 
