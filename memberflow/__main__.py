@@ -7,15 +7,18 @@ from importlib import import_module
 from io import StringIO
 from typing import Any, cast
 
-import typer
-from typer.exceptions import TyperException
+try:
+    import typer
+    from typer.exceptions import TyperException
 
-from memberflow.cli.app import COMMANDS, app
-from memberflow.cli.terminal import answer, format_in, print_failure, print_object
-from memberflow.client.errors import DONE, FAILED, INTERRUPTED, USAGE, CommandError, end_process
+    from memberflow.cli.app import COMMANDS, app
+    from memberflow.cli.terminal import answer, format_in, print_failure, print_object
+    from memberflow.client.errors import DONE, FAILED, INTERRUPTED, USAGE, CommandError, end_process
 
-for command in COMMANDS:
-    import_module(f"memberflow.cli.{command}")
+    for command in COMMANDS:
+        import_module(f"memberflow.cli.{command}")
+except KeyboardInterrupt:
+    sys.exit(130)  # INTERRUPTED, which may not be loaded yet
 
 
 def main() -> None:
