@@ -16,6 +16,7 @@ from temporalio.common import Priority
 from temporalio.exceptions import ApplicationError
 from temporalio.service import RPCError
 
+from memberflow.client.connect import how_to_get_one
 from memberflow.client.errors import FAILED, OUT_OF_REACH, USAGE, CommandError
 from memberflow.membership.errors import UnknownCluster
 from memberflow.membership.failures import Failure
@@ -104,9 +105,8 @@ async def _answer(handle: WorkflowHandle[Any, A], settings: Settings) -> A:
     except TimeoutError:
         with suppress(RPCError):
             await handle.terminate("no worker answered in time")
-        queue = settings.task_queue
-        hint = f"the worker may have died: start another on the task queue {queue!r} with `memberflow worker`"
-        raise CommandError(OUT_OF_REACH, f"no worker answered within {_PATIENCE:.0f} s", hint) from None
+        message = f"no worker answered on the task queue {settings.task_queue!r} within {_PATIENCE:.0f} s"
+        raise CommandError(OUT_OF_REACH, message, how_to_get_one(settings)) from None
 
 
 async def _delete(client: Client, handle: WorkflowHandle[Any, Any]) -> None:

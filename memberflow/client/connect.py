@@ -140,5 +140,5 @@ async def require_worker(client: Client, settings: Settings, hint: str = "") -> 
 
 
 def how_to_get_one(settings: Settings) -> str:
-    """The next step where no worker polls."""
+    """The next step where no worker answers."""
     return how_to_reach(settings) if settings.is_own_temporal else "start one with `memberflow worker`"

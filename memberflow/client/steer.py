@@ -5,10 +5,12 @@ from __future__ import annotations
 from temporalio.client import Client
 from temporalio.service import RPCError
 
+from memberflow.client.connect import how_to_get_one
 from memberflow.client.errors import FAILED, OUT_OF_REACH, STILL_RUNNING, CommandError, is_no_namespace
 from memberflow.client.runs import Run
 from memberflow.client.sight import Sight
 from memberflow.messages.ids import name_of, parts_of
+from memberflow.settings import read_settings
 
 
 async def cancel(client: Client, run: Run, by: str) -> None:
@@ -47,4 +49,4 @@ def unheard(seen: Sight | None) -> CommandError:
         message = f"the workers fail to go on with {name_of(seen.run.workflow_id)}. Temporal keeps the cancel"
         return CommandError(OUT_OF_REACH, message, "their log says why. Did a later version begin it? Start that again")
     message = "no worker answers. Temporal keeps the cancel for the next one"
-    return CommandError(OUT_OF_REACH, message, "start one with `memberflow worker`")
+    return CommandError(OUT_OF_REACH, message, how_to_get_one(read_settings()))

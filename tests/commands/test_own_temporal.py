@@ -5,6 +5,7 @@ from __future__ import annotations
 import http.client
 import os
 import shutil
+import signal
 import subprocess
 from pathlib import Path
 
@@ -137,3 +138,21 @@ def test_a_port_that_is_opened_on_purpose(lab):
         assert machine.run("changes", "prod", TEMPORAL_ADDRESS=f"127.0.0.1:{port}").code == 0
     finally:
         machine.throw_away()
+
+
+def test_a_worker_that_hangs(lab):
+    """Commands lead to its log. `memberflow worker` would not help: it can't reach this Temporal."""
+    machine = Machine(lab)
+    machine.write_clusters_file()
+    assert machine.run("join", "prod", "n", "--peer-url", "http://127.0.0.1:9", "--no-wait").code == 0
+    worker = machine.processes()["worker"]
+    os.kill(worker, signal.SIGSTOP)
+    try:
+        values = machine.run("env", "prod", "n")
+        asked = [machine.command("status", "prod"), machine.command("cancel", "prod", "n")]
+        ends = [values, *(command.wait() for command in asked)]
+    finally:
+        os.kill(worker, signal.SIGCONT)
+        machine.throw_away()
+    told = [(end.code, end.stderr.splitlines()[-1]) for end in ends]
+    assert told == [(3, f"Next: read its log: {machine.folder / 'up.log'}")] * 3
