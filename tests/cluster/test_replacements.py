@@ -140,6 +140,22 @@ def test_a_new_member_that_never_starts(lab):
     puts.check()
 
 
+def test_a_cancel_for_a_mistyped_address(lab):
+    """The dead member has left by then. The next step is the command that brings the new one at its right address."""
+    cluster = lab.cluster(fresh=True)
+    old, new = dead_follower(cluster), cluster.new_member()
+    lab.write_clusters_file()
+    mistyped = ("--peer-url", "http://127.0.0.1:9", "--until", "added")
+    assert lab.run("replace", cluster.name, old.name, new.name, *mistyped).code == 0
+    end = lab.run("cancel", cluster.name, new.name)
+    assert (end.code, "old removed, new not joined" in end.stderr) == (1, True), end
+    assert f"Next: `memberflow join {cluster.name} {new.name} --peer-url URL`" in end.stderr, end
+    join = cluster.join(new)
+    join.start_member()
+    assert join.wait().answer["outcome"] == "promoted"
+    assert list(cluster.roles().values()) == ["voter"] * 3
+
+
 def test_a_new_member_at_another_address(lab):
     """Its join is refused at once. In line behind the replacement, it would only make the name mean two changes."""
     cluster = lab.cluster()
