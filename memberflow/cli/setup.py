@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 from memberflow.cli.app import SET_UP, app, examples, run
 from memberflow.cli.options import Json, NewCluster, Output
 from memberflow.client.errors import OUT_OF_REACH, USAGE, CommandError, command_error
-from memberflow.membership.errors import MemberflowError
+from memberflow.membership.errors import ClusterUnreachable, MemberflowError
 
 if TYPE_CHECKING:
     from memberflow.local.known_etcd import KnownEtcd
@@ -55,6 +55,8 @@ def setup(cluster: NewCluster, output: Output = None, json: Json = False) -> Non
             entry.take_back()
             told = f"{cluster} is not set up"
         hint = error.hint or f"check {entry.known.source} and the name {cluster}, and run it again"
+        if hint == ClusterUnreachable.hint:  # it names the table, which is gone
+            hint = f"check the endpoints and certificates in {entry.known.source}, and that most voters run"
         raise CommandError(error.code, f"{told}: {error.message}", hint) from None
 
 
@@ -147,7 +149,6 @@ def _tell_unused(entry: Entry, error: CommandError) -> CommandError:
     """The error of a table that was there before. If its endpoints are dead, it names those that etcdctl has."""
     from memberflow.local.known_etcd import find_known
     from memberflow.membership.checks import endpoints_row
-    from memberflow.membership.errors import ClusterUnreachable
 
     if ClusterUnreachable.__name__ not in error.message:
         return error

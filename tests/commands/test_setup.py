@@ -71,6 +71,13 @@ def test_a_table_that_does_not_work_is_taken_back(machine, cluster):
     assert machine.file.read_text().startswith("# ours\n\n[clusters.prod]\n")
 
 
+def test_a_client_certificate_that_etcdctl_lacks(machine):
+    """The table is taken back, so the next step leads to its source."""
+    end = machine.run("setup", "prod", ETCDCTL_CERT="", ETCDCTL_KEY="")
+    assert (end.code, "it wants a client certificate" in end.stderr) == (1, True), end
+    assert "Next: check the endpoints and certificates in the ETCDCTL_* variables" in end.stderr, end
+
+
 def test_a_table_that_is_there_hides_the_endpoints_of_etcdctl(machine, cluster):
     """Where its own are dead, the next step is the row to write."""
     machine.file.parent.mkdir()

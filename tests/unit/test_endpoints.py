@@ -7,11 +7,11 @@ from dataclasses import replace
 import pytest
 from made_up_looks import cluster, voter
 
-from memberflow.membership.checks import check_all_leave, check_configured, check_endpoints
+from memberflow.membership.checks import check_all_leave, check_configured, check_endpoints, warnings
 
 ONE, TWO, THREE = (f"http://10.0.0.{n}:2379" for n in (1, 2, 3))
 NAME = "http://etcd.example:2379"
-NONE_ALIVE = "no configured endpoint leads to a voter that is alive, so a new worker would not find the cluster"
+NONE_ALIVE = "no configured endpoint leads to a voter that is alive, so a new worker may not find the cluster"
 STALE = "http://10.0.0.9:2379"
 
 
@@ -30,7 +30,8 @@ STALE = "http://10.0.0.9:2379"
 )
 def test_a_removal_that_takes_the_last_endpoints(endpoints, told):
     """A worker that starts anew would not find the cluster: said before, and where there are others said not at all."""
-    assert "".join(c.verdict.text for c in check_endpoints(cluster(3), endpoints, voter(3))) == told
+    text, _, step = "".join(warnings(check_endpoints(cluster(3), endpoints, voter(3)))).partition(". Next: ")
+    assert (text, "`endpoints`" in step) == (told, bool(told))
     assert check_endpoints(cluster(3), endpoints, None) == ()
 
 
