@@ -12,6 +12,7 @@ from provisioning import ROOT, Host, Tools, run, uv
 from memberflow.local.processes import free_port
 from memberflow.settings import quiet_runtime
 from support.parts.dev_server import DevServer
+from support.parts.etcd_tools import unavailable
 
 
 @pytest.fixture(scope="session")
@@ -51,6 +52,12 @@ def bare_debian(tmp_path_factory, request):
 def tools(tmp_path_factory):
     """Installs programs from PyPI for a test, in throw-away environments."""
     return Tools(tmp_path_factory.mktemp("tools"))
+
+
+@pytest.fixture(scope="session")
+def systemd_analyze():
+    """The program with which systemd judges units."""
+    return shutil.which("systemd-analyze") or unavailable("systemd-analyze is missing: apt-get install systemd")
 
 
 @pytest.fixture

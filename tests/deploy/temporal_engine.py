@@ -42,6 +42,7 @@ def release() -> Path:
     env = {**os.environ, "CGO_ENABLED": "0"}
     module = json.loads(run("go", "mod", "download", "-json", f"go.temporal.io/server@v{VERSION}", env=env).stdout)
     assert module["Sum"] == SUM
+    archive.parent.mkdir(parents=True, exist_ok=True)
     with tempfile.TemporaryDirectory(dir=archive.parent) as folder:
         with tarfile.open(f"{folder}/archive", "w:gz") as tar:
             for name, package in PROGRAMS.items():

@@ -15,6 +15,8 @@ import pytest
 import yaml
 from provisioning import EXAMPLES, run
 
+from support.parts.etcd_tools import unavailable
+
 USER_DATA = EXAMPLES / "cloud-init" / "user-data.yaml"
 CONFIG = yaml.safe_load(USER_DATA.read_text())
 FILES = {file["path"]: file["content"] for file in CONFIG["write_files"]}
@@ -36,7 +38,7 @@ def cloud_config_schema(tmp_path_factory):
     """cloud-init's own schema, out of Debian's package."""
     folder = tmp_path_factory.mktemp("cloud-init")
     if not shutil.which("apt-get"):
-        pytest.skip("cloud-init's schema comes from a package of Debian")
+        unavailable("cloud-init's schema comes from a package of Debian")
     command = ("apt-get", "download", "cloud-init")
     if run(*command, env={"PATH": "/usr/bin:/bin"}, cwd=folder).code:
         run("apt-get", "update", "--quiet", env={"PATH": "/usr/bin:/bin"})
@@ -55,8 +57,7 @@ def test_cloud_init_accepts_the_user_data(cloud_config_schema, tools):
     assert USER_DATA.read_text().startswith("#cloud-config\n")
 
 
-@pytest.mark.skipif(not shutil.which("systemd-analyze"), reason="systemd is not installed")
-def test_systemd_accepts_the_units(tmp_path):
+def test_systemd_accepts_the_units(systemd_analyze, tmp_path):
     """In a root folder that has nothing but the programs that the units start."""
     for path, content in FILES.items():
         (tmp_path / path[1:]).parent.mkdir(parents=True, exist_ok=True)
@@ -67,7 +68,7 @@ def test_systemd_accepts_the_units(tmp_path):
         (tmp_path / program[1:]).chmod(0o755)
     shutil.copytree("/lib/systemd/system", tmp_path / "usr/lib/systemd/system", symlinks=True)
     names = [Path(path).name for path in FILES if path.startswith(UNITS)]
-    verified = run("systemd-analyze", "verify", "--man=no", f"--root={tmp_path}", *names, env={"PATH": "/usr/bin:/bin"})
+    verified = run(systemd_analyze, "verify", "--man=no", f"--root={tmp_path}", *names, env={"PATH": "/usr/bin:/bin"})
     assert verified.code == 0, verified
     assert not [line for line in verified.stderr.splitlines() if any(name in line for name in names)], verified
 

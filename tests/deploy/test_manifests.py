@@ -2,9 +2,6 @@
 
 from __future__ import annotations
 
-import shutil
-
-import pytest
 from provisioning import ROOT, run
 
 DEPLOY = ROOT / "deploy"
@@ -26,9 +23,8 @@ def test_compose_knows_every_field(tools):
     assert checked.code == 0, checked
 
 
-@pytest.mark.skipif(not shutil.which("systemd-analyze"), reason="systemd is not installed")
-def test_the_unit_exposes_little():
+def test_the_unit_exposes_little(systemd_analyze):
     """By systemd's own judgement of a unit."""
-    command = ("systemd-analyze", "security", "--offline=true", f"--threshold={EXPOSURE}", "--no-pager")
+    command = (systemd_analyze, "security", "--offline=true", f"--threshold={EXPOSURE}", "--no-pager")
     judged = run(*command, DEPLOY / "memberflow.service", env={"PATH": "/usr/bin:/bin"})
     assert judged.code == 0, judged

@@ -6,8 +6,9 @@ import json
 import re
 import shutil
 
-import pytest
 from provisioning import EXAMPLES
+
+from support.parts.etcd_tools import unavailable
 
 TERRAFORM = EXAMPLES / "terraform"
 BINARY = shutil.which("tofu") or shutil.which("terraform")
@@ -84,9 +85,10 @@ class Terraform:
             self.host.kill_pid_in(file)
 
 
-@pytest.mark.skipif(BINARY is None, reason="neither tofu nor terraform is installed")
 def test_a_replaced_machine_is_a_new_member(host, lab):
     """Twice, and each time the old member leaves. Then the machine is taken away, and its member leaves before it."""
+    if BINARY is None:
+        unavailable("neither tofu nor terraform is installed")
     cluster = lab.cluster()
     old = host.voters(cluster)
     terraform = Terraform(host, cluster)
