@@ -106,8 +106,8 @@ class Boot:
         return ended
 
     def _here(self, text):
-        text = text.replace("/usr/local/bin/memberflow", str(Path(sys.executable).with_name("memberflow")))
-        return re.sub(r"(?<![\w.])/(etc|run|var)/", rf"{self.root}/\1/", text)
+        text = re.sub(r"(?<![\w.])/(etc|run|var)/", rf"{self.root}/\1/", text)
+        return text.replace("/usr/local/bin/memberflow", str(Path(sys.executable).with_name("memberflow")))
 
 
 def test_the_join_unit_makes_the_machine_a_voter(host, lab):
