@@ -59,5 +59,7 @@ def give_orders(world: World, step: Step, changes: list[Change], row: Row) -> No
     for order in ORDERS[step.order]:
         if order == "wait":
             time.sleep(step.seconds / 3)  # the trouble is not over then
+        elif order == "pause turn" and "pause change" in row.operator:
+            is_taken(order)  # once: there may be no turn, and a paused change begins none
         else:
             eventually(lambda order=order: change.end or is_taken(order), order, PATIENCE, 0.05)
