@@ -58,6 +58,12 @@ def test_a_broken_promise_is_told(reported, at_end, later, calls, told):
     assert all(line.startswith(start) for line, start in zip(found, told, strict=True)), found
 
 
+@pytest.mark.parametrize(("adds", "broken"), [(2, 0), (3, 1)])
+def test_a_second_run_adds_once_more(adds, broken):
+    """The first run was deleted as it took its learner back."""
+    assert len(list(violations(join("rolled-back", code=1), BEFORE, BEFORE, [ADD] * adds, runs=2))) == broken
+
+
 @pytest.mark.parametrize(
     ("ended", "found"), [(4.0, []), (6.0, ["MemberRemove was sent 3.0 s after MemberAdd, which was under way"])]
 )

@@ -172,10 +172,11 @@ def _judge(world: World, step: Step, changes: list[Change], row: Row, since: int
     world.heal()
     later = world.members()
     row.gap = world.writes.take_gap()
+    runs = 1 + max(change.tries for change in changes)
     for change in (c for c in changes if c.end):
         reported = change.reported()
         row.outcome = f"{row.outcome} {reported.outcome or reported.code}".strip()
-        row.broken += violations(reported, at_end, later, world.cluster.changes())
+        row.broken += violations(reported, at_end, later, world.cluster.changes(), runs)
     # A deleted turn does not rest. That is a known limit, so what comes at once then is not counted.
     if step.in_line and "delete turn" not in ORDERS.get(step.order, ()):
         other = changes[1].new

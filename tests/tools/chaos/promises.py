@@ -69,8 +69,12 @@ class Reported:
         return bool(self.answer.get("in_doubt"))
 
 
-def violations(reported: Reported, at_end: Members, later: Members, calls: list[Call]) -> Iterator[str]:
-    """What is wrong, each in a sentence. `later` is the list after all troubles were over."""
+def violations(reported: Reported, at_end: Members, later: Members, calls: list[Call], runs: int = 1) -> Iterator[str]:
+    """
+    What is wrong, each in a sentence.
+
+    `later`: the list after all troubles were over. `runs`: how often the operator has asked for a change.
+    """
     outcome = reported.outcome
     if EXIT_CODES.get(outcome) != reported.code:
         yield f"exit code {reported.code} with outcome {outcome!r}"
@@ -78,7 +82,7 @@ def violations(reported: Reported, at_end: Members, later: Members, calls: list[
         return
     for moment, members in (("at the end", at_end), ("later", later)):
         yield from (f"{wrong} {moment}" for wrong in _untrue(reported, members))
-    yield from _twice(calls)
+    yield from _twice(calls, runs)
 
 
 def _untrue(reported: Reported, members: Members) -> Iterator[str]:
@@ -119,9 +123,13 @@ def at_once(calls: list[Call], member: str) -> Iterator[str]:
             yield f"{second.method} was sent {second.at - first.at:.1f} s after {first.method}, which was under way"
 
 
-def _twice(calls: list[Call]) -> Iterator[str]:
-    """etcd answered OK to the same act for the same member more than once."""
+def _twice(calls: list[Call], runs: int) -> Iterator[str]:
+    """
+    etcd answered OK to the same act for the same member more than once.
+
+    Each run may add at the same peer URL: the run before it may have taken its learner back.
+    """
     done = [(call.method, call.subject) for call in calls if call.code == "OK" and call.method != "MoveLeader"]
     for method, subject in sorted(set(done)):
-        if done.count((method, subject)) > 1:
+        if done.count((method, subject)) > (runs if method == "MemberAdd" else 1):
             yield f"{method} of {subject} took effect {done.count((method, subject))} times"
