@@ -17,7 +17,7 @@ demo: $(UV)
 # rest of the time it waits for etcd and Temporal.
 N ?= 4
 PYTEST = $(RUN) pytest -n $(N) --dist loadfile --no-loadscope-reorder --durations=15
-FIRST := tests/promises tests/contract tests/unit
+FIRST := tests/guarantees tests/contract tests/unit
 test: $(UV)
 	@$(RUN) python -m memberflow.local.binary  # where it has to be built, each process would build it
 	$(PYTEST) $(FIRST)

@@ -11,16 +11,16 @@ from threading import Event, Thread
 from temporalio import activity
 
 # The time between two heartbeats during a look or a question to Temporal.
-BEAT_EVERY = timedelta(seconds=2)
+HEARTBEAT_INTERVAL = timedelta(seconds=2)
 
 
 @contextmanager
-def beating(*details: object) -> Iterator[None]:
+def heartbeating(*details: object) -> Iterator[None]:
     """Heartbeats `details` until the block ends. So Temporal notices a dead worker, and tolerates a slow call."""
     ended = Event()
 
     def beat() -> None:
-        while not ended.wait(BEAT_EVERY.total_seconds()):
+        while not ended.wait(HEARTBEAT_INTERVAL.total_seconds()):
             activity.heartbeat(*details)
 
     context = contextvars.copy_context()

@@ -12,7 +12,7 @@ try:
     from typer.exceptions import TyperException
 
     from memberflow.cli.app import COMMANDS, app
-    from memberflow.cli.terminal import answer, format_in, print_failure, print_object
+    from memberflow.cli.terminal import output_mode, print_failure, print_object, requested_format
     from memberflow.client.errors import DONE, FAILED, INTERRUPTED, USAGE, CommandError, end_process
 
     for command in COMMANDS:
@@ -24,7 +24,7 @@ except KeyboardInterrupt:
 def main() -> None:
     """The entry of the command line. Ends with the command's exit code, without the interpreter's shutdown."""
     sys.stdout, sys.stderr = sys.stdout or StringIO(), sys.stderr or StringIO()  # a caller may have closed them
-    answer.format = format_in(sys.argv[1:])
+    output_mode.format = requested_format(sys.argv[1:])
     try:
         code = app(standalone_mode=False) or DONE
     except CommandError as error:
@@ -46,7 +46,7 @@ def _print_usage(error: TyperException) -> int:
     """Prints the usage and the mistake in the given arguments."""
     error.message = error.message.replace("Value error, ", "")  # Pydantic's word
     cast("Any", error).show()
-    if answer.is_object:
+    if output_mode.is_object:
         print_object({"error": error.format_message(), "hint": "--help shows the usage", "code": USAGE})
     return USAGE
 

@@ -54,14 +54,14 @@ class Settings:
         return str(self.temporal.get("namespace", "default"))
 
     @property
-    def is_own_temporal(self) -> bool:
+    def is_local_temporal(self) -> bool:
         """Whether it is the Temporal of `memberflow up`, which is reached by a socket."""
         return self.address.startswith("unix:")
 
     @property
     def patience(self) -> float:
         """Seconds in which a worker comes up that starts at this moment, as at a boot."""
-        return 60.0 if self.is_own_temporal else 15.0
+        return 60.0 if self.is_local_temporal else 15.0
 
 
 def read_settings(deployment: str = "", metrics: str = "") -> Settings:

@@ -11,12 +11,12 @@ from docker import DockerClient
 
 from memberflow.local.binary import find_etcd
 from memberflow.settings import cache_dir, quiet_runtime
-from support.parts.containers import Containers
-from support.parts.dev_server import DevServer
-from support.parts.docker_engine import docker_engine
-from support.parts.lab import Lab, eventually
-from support.parts.secure_worker import secure_worker
-from support.parts.worker_process import WorkerProcess
+from support.harness.containers import Containers
+from support.harness.dev_server import DevServer
+from support.harness.docker_engine import docker_engine
+from support.harness.lab import Lab, eventually
+from support.harness.secure_worker import secure_worker
+from support.harness.worker_process import WorkerProcess
 
 # What starts the tests may ignore these, as nohup does, and shells for their background. The commands under test must
 # hear them.

@@ -40,7 +40,7 @@ groups:
           description: It waits for a person. Let it go on with `memberflow resume`, or end it with `memberflow cancel`.
           runbook_url: docs/runbook.md#to-steer-it
 
-      - alert: MemberflowLineLong
+      - alert: MemberflowChangesQueued
         expr: max by (cluster) (memberflow_open_changes{state="waiting"}) > 5
         for: 15m
         labels: {severity: warning}
@@ -49,8 +49,8 @@ groups:
           description: "`memberflow status {{ $labels.cluster }}` shows which change has the turn, and what it waits for."
           runbook_url: docs/runbook.md#a-join-blocks-an-urgent-change
 
-      - alert: MemberflowTurnWithoutProgress
-        expr: max by (cluster) (memberflow_turn_idle_seconds) > 900
+      - alert: MemberflowLockStalled
+        expr: max by (cluster) (memberflow_lock_idle_seconds) > 900
         labels: {severity: warning}
         annotations:
           summary: "The change that has the turn of {{ $labels.cluster }} has not moved for {{ $value | humanizeDuration }}"
@@ -60,13 +60,13 @@ groups:
       - alert: MemberflowChangeFailed
         # A counter appears with its first change, so there is no increase from 0 to see.
         expr: >-
-          sum by (cluster, verb, failure) (
+          sum by (cluster, operation, failure) (
           increase(memberflow_changes_total{outcome=~"failed|rolled-back"}[1h]) > 0
           or memberflow_changes_total{outcome=~"failed|rolled-back"}
           unless memberflow_changes_total{outcome=~"failed|rolled-back"} offset 1h)
         labels: {severity: warning}
         annotations:
-          summary: "A {{ $labels.verb }} of {{ $labels.cluster }} failed: {{ $labels.failure }}"
+          summary: "A {{ $labels.operation }} of {{ $labels.cluster }} failed: {{ $labels.failure }}"
           description: "`memberflow changes {{ $labels.cluster }}` shows the reason."
           runbook_url: docs/runbook.md#it-failed
 

@@ -58,10 +58,10 @@ tests:
       - {series: 'memberflow_open_changes{cluster="prod", state="held"}', values: "1x60"}
       - {series: 'memberflow_open_changes{cluster="prod", state="waiting"}', values: "6x60"}
       - {series: 'memberflow_open_changes{cluster="prod", state="running"}', values: "0x60"}
-      - {series: 'memberflow_turn_idle_seconds{cluster="prod"}', values: "0x60"}
+      - {series: 'memberflow_lock_idle_seconds{cluster="prod"}', values: "0x60"}
     alert_rule_test:
       - {eval_time: 29m, alertname: MemberflowChangeHeld, exp_alerts: []}
-      - {eval_time: 60m, alertname: MemberflowTurnWithoutProgress, exp_alerts: []}
+      - {eval_time: 60m, alertname: MemberflowLockStalled, exp_alerts: []}
       - eval_time: 31m
         alertname: MemberflowChangeHeld
         exp_alerts:
@@ -70,9 +70,9 @@ tests:
               summary: A change of prod is held
               description: It waits for a person. Let it go on with `memberflow resume`, or end it with `memberflow cancel`.
               runbook_url: docs/runbook.md#to-steer-it
-      - {eval_time: 14m, alertname: MemberflowLineLong, exp_alerts: []}
+      - {eval_time: 14m, alertname: MemberflowChangesQueued, exp_alerts: []}
       - eval_time: 16m
-        alertname: MemberflowLineLong
+        alertname: MemberflowChangesQueued
         exp_alerts:
           - exp_labels: {severity: warning, cluster: prod}
             exp_annotations:
@@ -83,11 +83,11 @@ tests:
   - name: a turn without progress
     interval: 1m
     input_series:
-      - {series: 'memberflow_turn_idle_seconds{cluster="prod"}', values: "0+60x30"}
+      - {series: 'memberflow_lock_idle_seconds{cluster="prod"}', values: "0+60x30"}
     alert_rule_test:
-      - {eval_time: 15m, alertname: MemberflowTurnWithoutProgress, exp_alerts: []}
+      - {eval_time: 15m, alertname: MemberflowLockStalled, exp_alerts: []}
       - eval_time: 16m
-        alertname: MemberflowTurnWithoutProgress
+        alertname: MemberflowLockStalled
         exp_alerts:
           - exp_labels: {severity: warning, cluster: prod}
             exp_annotations:
@@ -98,16 +98,16 @@ tests:
   - name: the first failure of a kind, and no alert for refusals and successes
     interval: 1m
     input_series:
-      - {series: 'memberflow_changes_total{cluster="prod", verb="join", outcome="rolled-back", failure="StartTimeout"}', values: "_x30 1x200"}
-      - {series: 'memberflow_changes_total{cluster="prod", verb="join", outcome="promoted", failure=""}', values: "_x30 1x200"}
-      - {series: 'memberflow_changes_total{cluster="prod", verb="remove", outcome="refused", failure="TooFewVoters"}', values: "_x30 1x200"}
+      - {series: 'memberflow_changes_total{cluster="prod", operation="join", outcome="rolled-back", failure="StartTimeout"}', values: "_x30 1x200"}
+      - {series: 'memberflow_changes_total{cluster="prod", operation="join", outcome="promoted", failure=""}', values: "_x30 1x200"}
+      - {series: 'memberflow_changes_total{cluster="prod", operation="remove", outcome="refused", failure="TooFewVoters"}', values: "_x30 1x200"}
     alert_rule_test:
       - {eval_time: 29m, alertname: MemberflowChangeFailed, exp_alerts: []}
       - {eval_time: 120m, alertname: MemberflowChangeFailed, exp_alerts: []}
       - eval_time: 40m
         alertname: MemberflowChangeFailed
         exp_alerts:
-          - exp_labels: {severity: warning, cluster: prod, verb: join, failure: StartTimeout}
+          - exp_labels: {severity: warning, cluster: prod, operation: join, failure: StartTimeout}
             exp_annotations:
               summary: "A join of prod failed: StartTimeout"
               description: "`memberflow changes prod` shows the reason."
@@ -116,14 +116,14 @@ tests:
   - name: another failure of a kind
     interval: 1m
     input_series:
-      - {series: 'memberflow_changes_total{cluster="prod", verb="join", outcome="failed", failure="LearnerStalled"}', values: "1x180 2x200"}
+      - {series: 'memberflow_changes_total{cluster="prod", operation="join", outcome="failed", failure="LearnerStalled"}', values: "1x180 2x200"}
     alert_rule_test:
       - {eval_time: 179m, alertname: MemberflowChangeFailed, exp_alerts: []}
       - {eval_time: 260m, alertname: MemberflowChangeFailed, exp_alerts: []}
       - eval_time: 190m
         alertname: MemberflowChangeFailed
         exp_alerts:
-          - exp_labels: {severity: warning, cluster: prod, verb: join, failure: LearnerStalled}
+          - exp_labels: {severity: warning, cluster: prod, operation: join, failure: LearnerStalled}
             exp_annotations:
               summary: "A join of prod failed: LearnerStalled"
               description: "`memberflow changes prod` shows the reason."

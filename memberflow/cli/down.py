@@ -13,13 +13,13 @@ def down(output: Output = None, json: Json = False) -> None:
 
     A change that runs waits, and goes on with the next command or `memberflow up`.
     """
-    from memberflow.cli.terminal import answer, print_answer, say
+    from memberflow.cli.terminal import output_mode, print_stderr, print_structured
     from memberflow.local.background import find
     from memberflow.settings import state_dir
 
-    answer.format = "json" if json else output or ""
+    output_mode.format = "json" if json else output or ""
     running = find(state_dir())
     if running:
         running.stop()
-    if not print_answer({"folder": str(state_dir()), "stopped": running is not None}):
-        say("stopped, and the data is kept" if running else f"nothing runs in {state_dir()}")
+    if not print_structured({"folder": str(state_dir()), "stopped": running is not None}):
+        print_stderr("stopped, and the data is kept" if running else f"nothing runs in {state_dir()}")

@@ -7,11 +7,11 @@ from typing import TYPE_CHECKING, Annotated, Literal
 
 import typer
 
-from memberflow.cli.app import LOOK, app, examples, run
+from memberflow.cli.app import INSPECT, app, examples, run
 from memberflow.cli.options import Cluster, Json
 
 if TYPE_CHECKING:
-    from memberflow.membership.model import Handover
+    from memberflow.membership.model import MemberEnv
 
 _KUBEADM = """\
 apiVersion: kubeadm.k8s.io/v1beta4
@@ -22,7 +22,7 @@ etcd:
 
 
 @app.command(
-    rich_help_panel=LOOK,
+    rich_help_panel=INSPECT,
     epilog=examples(
         "memberflow env prod etcd-4 --env-file /etc/etcd/join.env", "etcd $(memberflow env prod etcd-4 -o flags)"
     ),
@@ -33,8 +33,8 @@ def env(
         str,
         typer.Argument(metavar="NAME", help="The new member's name."),
     ],
-    verb: Annotated[
-        str | None, typer.Option("--verb", metavar="VERB", help="join or replace, if the name fits both.")
+    operation: Annotated[
+        str | None, typer.Option("--operation", metavar="OPERATION", help="join or replace, if the name fits both.")
     ] = None,
     env_file: Annotated[
         Path | None,
@@ -51,66 +51,70 @@ def env(
 
     Exit code 1 when there are none, or when the join was rolled back: a boot script never starts with dead values.
     """
-    run(_env(cluster, name, verb, env_file), json=json, output=output)
+    run(_env(cluster, name, operation, env_file), json=json, output=output)
 
 
-async def _env(cluster: str, name: str, verb: str | None, file: Path | None) -> int:
-    from memberflow.cli.handover import check_writable
+async def _env(cluster: str, name: str, operation: str | None, file: Path | None) -> int:
+    from memberflow.cli.member_env import check_writable
     from memberflow.cli.session import connected
-    from memberflow.cli.terminal import answer, busy, say
+    from memberflow.cli.terminal import output_mode, print_stderr, spinner
+    from memberflow.client.change_status import read_change_status, read_member_env
     from memberflow.client.changes import find_change
     from memberflow.client.errors import DONE, FAILED, CommandError
-    from memberflow.client.sight import read_handover, see
-    from memberflow.client.start import check_ours
-    from memberflow.messages.ids import name_of
+    from memberflow.client.start import verify_workflow_identity
+    from memberflow.messages.ids import describe_change
 
     if file:
         check_writable(file)
     client, settings = await connected()
-    async with busy(f"looking for the change of {name}"):
-        run = await find_change(client, cluster, name, verb, verbs=("join", "replace"))
-        check_ours(run, settings)
-        seen = await see(client, client.get_workflow_handle(run.workflow_id))
-        handover = await read_handover(client, seen)
+    async with spinner(f"looking for the change of {name}"):
+        run = await find_change(client, cluster, name, operation, operations=("join", "replace"))
+        verify_workflow_identity(run, settings)
+        seen = await read_change_status(client, client.get_workflow_handle(run.workflow_id))
+        member_env = await read_member_env(client, seen)
     if seen.end and seen.end.outcome == "refused":
-        message = f"{name_of(run.workflow_id)} was refused, so there are no values: {seen.end.why}"
+        message = f"{describe_change(run.workflow_id)} was refused, so there are no values: {seen.end.why}"
         raise CommandError(FAILED, message, f"`memberflow status {cluster}` shows the members")
-    if seen.why_dead:
+    if seen.member_env_invalid_reason:
         hint = "run the join or replace again for new values"
-        raise CommandError(FAILED, f"{name_of(run.workflow_id)} {seen.why_dead}: its values must not be used", hint)
-    if handover is None and seen.end:
+        raise CommandError(
+            FAILED,
+            f"{describe_change(run.workflow_id)} {seen.member_env_invalid_reason}: its values must not be used",
+            hint,
+        )
+    if member_env is None and seen.end:
         message = f"{name} votes in {cluster}, but could not be verified, so there are no values for it"
         hint = "start the member with its own data directory and run the join again. If its data is lost, replace it"
         raise CommandError(FAILED, message, hint)
-    if handover is None:
+    if member_env is None:
         message = f"there are no values yet: {name} is not added to {cluster}"
         raise CommandError(FAILED, message, f"`memberflow watch {cluster} {name}` shows why")
     more = seen.view.flags if seen.view else ()
     if file:
-        from memberflow.local.files import write_whole
+        from memberflow.local.files import write_atomically
 
-        write_whole(file, _as_text(handover, more).encode(), 0o644)
+        write_atomically(file, _as_text(member_env, more).encode(), 0o644)
     else:
-        print(_as_text(handover, more), end="")
-    if more and answer.format != "flags":
-        say(f"It also needs {' '.join(more)}")
+        print(_as_text(member_env, more), end="")
+    if more and output_mode.format != "flags":
+        print_stderr(f"It also needs {' '.join(more)}")
     return DONE
 
 
-def _as_text(handover: Handover, more: tuple[str, ...]) -> str:
+def _as_text(member_env: MemberEnv, more: tuple[str, ...]) -> str:
     """The values in the format that the caller asked for. `more`: flags that the new member needs beside them."""
     import json
 
-    from memberflow.cli.handover import as_text
-    from memberflow.cli.terminal import answer
+    from memberflow.cli.member_env import as_text
+    from memberflow.cli.terminal import output_mode
 
-    values = handover.env()
+    values = member_env.env()
     flags = {key.removeprefix("ETCD_").lower().replace("_", "-"): value for key, value in values.items()}
-    if answer.format == "json":
+    if output_mode.format == "json":
         return f"{json.dumps(values)}\n"
-    if answer.format == "flags":
+    if output_mode.format == "flags":
         return " ".join((*(f"--{flag}={value}" for flag, value in flags.items()), *more)) + "\n"
-    if answer.format == "kubeadm":
+    if output_mode.format == "kubeadm":
         rows = (f'    - name: {flag}\n      value: "{value}"' for flag, value in flags.items())
         return "\n".join((_KUBEADM, *rows, ""))
-    return as_text(handover)
+    return as_text(member_env)

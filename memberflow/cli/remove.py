@@ -10,7 +10,7 @@ from memberflow.cli.options import (
     Force,
     IgnoreMissing,
     Json,
-    Leaving,
+    MemberToRemove,
     NoWait,
     RequestedBy,
     Timeout,
@@ -24,7 +24,7 @@ from memberflow.cli.options import (
 )
 def remove(
     cluster: Cluster,
-    member: Leaving,
+    member: MemberToRemove,
     ignore_missing: IgnoreMissing = False,
     force: Force = False,
     dry_run: DryRun = False,
@@ -43,7 +43,7 @@ def remove(
     removed member never joins again with its old data directory.
     """
     from memberflow.cli.dry_run import plan_change
-    from memberflow.cli.following import change
+    from memberflow.cli.run_change import change
     from memberflow.client.start import make_request
     from memberflow.messages.requests import RemoveRequest
 

@@ -7,7 +7,7 @@ from os.path import realpath
 from socket import gethostname
 from typing import TYPE_CHECKING
 
-from memberflow.cli.terminal import busy, say
+from memberflow.cli.terminal import print_stderr, spinner
 from memberflow.client.errors import USAGE, CommandError
 
 if TYPE_CHECKING:
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
 
 @dataclass
-class OwnTemporal:
+class LocalTemporal:
     """The Temporal and the worker that this machine has where no other Temporal is configured."""
 
     #: None where one is configured.
@@ -40,9 +40,9 @@ class OwnTemporal:
             if not file.exists():
                 return  # the connection says what is missing
             found, self.is_new = start(state_dir(), file), True
-            say("Temporal and a worker start in the background, and end when unused.")
+            print_stderr("Temporal and a worker start in the background, and end when unused.")
             if not found.info["isolated"]:
-                say(OPEN)
+                print_stderr(OPEN)
         if file.exists() and realpath(found.info["clusters_file"]) != realpath(file):
             text = f"the worker on this machine has the clusters file {found.info['clusters_file']}, not {file}"
             raise CommandError(USAGE, text, "stop it with `memberflow down`, or name that file in MEMBERFLOW_CLUSTERS")
@@ -53,12 +53,12 @@ class OwnTemporal:
         self.background = found
 
 
-own = OwnTemporal()
+local_temporal = LocalTemporal()
 #: The note where the system can't isolate Temporal.
 OPEN = "Every user of this machine can reach that Temporal (no network namespaces)."
 
 
-def where_the_ui_is(background: Background, page: str = "") -> str:
+def describe_ui_address(background: Background, page: str = "") -> str:
     """The address of a page in Temporal's UI, and the way there from a machine that has a browser."""
     ui = background.info["ui"]
     port = ui.rpartition(":")[2]
@@ -72,11 +72,11 @@ async def connected() -> tuple[Client, Settings]:
     from memberflow.settings import read_settings
 
     settings = read_settings()
-    async with busy(f"connecting to Temporal at {settings.address}"):
+    async with spinner(f"connecting to Temporal at {settings.address}"):
         client = await connect(settings)
-    if settings.is_own_temporal:  # both may just have started, for this command
+    if settings.is_local_temporal:  # both may just have started, for this command
         await _find_worker(client, settings)
-    if own.is_new:
+    if local_temporal.is_new:
         await _tell_what_goes_on(client)
     return client, settings
 
@@ -84,19 +84,21 @@ async def connected() -> tuple[Client, Settings]:
 async def _tell_what_goes_on(client: Client) -> None:
     """Names the changes that rested while nothing ran on this machine. Now they go on, whatever this command does."""
     from memberflow.client.changes import list_open
-    from memberflow.messages.ids import name_of, parts_of
+    from memberflow.messages.ids import describe_change, parse_change_id
 
     for run in await list_open(client):
-        cluster, _, member = parts_of(run.workflow_id)
+        cluster, _, member = parse_change_id(run.workflow_id)
         asked = run.began.astimezone().strftime("%Y-%m-%d %H:%M")
         stop = " ".join(filter(None, ("memberflow cancel", cluster, member)))
-        say(f"{name_of(run.workflow_id)} in {cluster}, asked for on {asked}, goes on now. `{stop}` stops it.")
+        print_stderr(
+            f"{describe_change(run.workflow_id)} in {cluster}, asked for on {asked}, goes on now. `{stop}` stops it."
+        )
 
 
 async def with_worker(hint: str = "") -> tuple[Client, Settings]:
-    """As `connected`, but raises CommandError with OUT_OF_REACH when no worker polls. `hint` is added to its advice."""
+    """As `connected`, but raises CommandError with UNAVAILABLE when no worker polls. `hint` is added to its advice."""
     client, settings = await connected()
-    if not settings.is_own_temporal:
+    if not settings.is_local_temporal:
         await _find_worker(client, settings, hint)
     return client, settings
 
@@ -104,7 +106,7 @@ async def with_worker(hint: str = "") -> tuple[Client, Settings]:
 async def _find_worker(client: Client, settings: Settings, hint: str = "") -> None:
     from memberflow.client.connect import require_worker
 
-    async with busy("waiting for a worker"):
+    async with spinner("waiting for a worker"):
         note = await require_worker(client, settings, hint)
     if note:
-        say(f"note: {note}")
+        print_stderr(f"note: {note}")

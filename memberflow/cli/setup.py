@@ -8,13 +8,13 @@ from typing import TYPE_CHECKING
 
 from memberflow.cli.app import SET_UP, app, examples, run
 from memberflow.cli.options import Json, NewCluster, Output
-from memberflow.client.errors import OUT_OF_REACH, USAGE, CommandError, command_error
+from memberflow.client.errors import UNAVAILABLE, USAGE, CommandError, command_error
 from memberflow.membership.errors import ClusterUnreachable, MemberflowError
 
 if TYPE_CHECKING:
-    from memberflow.local.known_etcd import KnownEtcd
+    from memberflow.local.etcd_detection import DetectedEtcd
     from memberflow.membership.model import ClusterStatus
-    from memberflow.messages.answers import Inspection
+    from memberflow.messages.inspection import Inspection
 
 _TEMPLATE = """\
 [clusters.{name}]
@@ -34,13 +34,13 @@ def setup(cluster: NewCluster, output: Output = None, json: Json = False) -> Non
     ETCDCTL_CACERT, ETCDCTL_CERT, ETCDCTL_KEY, ETCDCTL_USER), or otherwise those of the API server on this machine. A
     cluster that is in the file already is only checked.
     """
-    from memberflow.cli.session import own
+    from memberflow.cli.session import local_temporal
 
     entry = _find_entry(cluster)
     if entry.known:
         entry.write(entry.known)
     try:
-        own.begin()
+        local_temporal.begin()
         run(_check(entry), json=json, output=output)
     except KeyboardInterrupt:
         if entry.known:
@@ -51,7 +51,7 @@ def setup(cluster: NewCluster, output: Output = None, json: Json = False) -> Non
         if entry.known is None:
             raise _tell_unused(entry, error) from None
         told = f"{cluster} is in {entry.file}, and could not be checked"
-        if error.code != OUT_OF_REACH:  # only a worker can tell that the table is wrong
+        if error.code != UNAVAILABLE:  # only a worker can tell that the table is wrong
             entry.take_back()
             told = f"{cluster} is not set up"
         hint = error.hint or f"check {entry.known.source} and the name {cluster}, and run it again"
@@ -63,7 +63,7 @@ def setup(cluster: NewCluster, output: Output = None, json: Json = False) -> Non
 class Entry:
     """The table of one cluster in the clusters file."""
 
-    def __init__(self, file: Path, cluster: str, before: str | None, known: KnownEtcd | None) -> None:
+    def __init__(self, file: Path, cluster: str, before: str | None, known: DetectedEtcd | None) -> None:
         self.file, self.cluster = file, cluster
         #: The source of the table. None: it was there before.
         self.known = known
@@ -71,13 +71,13 @@ class Entry:
         self._before = self._written = before
         self._password = file.with_name(f"{cluster}.password")
 
-    def write(self, known: KnownEtcd) -> None:
+    def write(self, known: DetectedEtcd) -> None:
         """
         Appends the table to the file.
 
         Raises CommandError with USAGE where a file can't be written, or where another program has changed it meanwhile.
         """
-        from memberflow.local.files import write_whole
+        from memberflow.local.files import write_atomically
 
         text = f"{self._before.rstrip()}\n\n" if self._before and self._before.strip() else ""
         if known.password and self._password.name in text:
@@ -89,7 +89,7 @@ class Entry:
                 self.file.parent.chmod(0o755)  # a worker may run as another user
             if known.password:
                 self._password.unlink(missing_ok=True)  # an old file would keep its rights
-                write_whole(self._password, known.password.encode(), 0o600)
+                write_atomically(self._password, known.password.encode(), 0o600)
             self._replace(f"{text}{known.table(self.cluster, self._password)}")
         except OSError as error:
             raise CommandError(
@@ -105,19 +105,19 @@ class Entry:
             self._password.unlink()
 
     def _replace(self, text: str) -> None:
-        from memberflow.local.files import write_whole
+        from memberflow.local.files import write_atomically
 
         if _text_of(self.file) != self._written:
             message = f"{self.file} was changed by another program meanwhile"
             raise CommandError(USAGE, message, f"look at its table {self.cluster}, and run it again")
-        write_whole(self.file, text.encode(), 0o644)
+        write_atomically(self.file, text.encode(), 0o644)
         self._written = text
 
 
 def _find_entry(cluster: str) -> Entry:
     """The cluster's table as it is, or as this machine's etcd clients suggest it. Raises CommandError with USAGE."""
     from memberflow.clusters import read_tables
-    from memberflow.local.known_etcd import API_SERVER, find_known
+    from memberflow.local.etcd_detection import API_SERVER, detect_etcd
     from memberflow.membership.names import check_name
     from memberflow.settings import clusters_file
 
@@ -135,7 +135,7 @@ def _find_entry(cluster: str) -> Entry:
         raise CommandError(USAGE, f"{file} can't be read: {error.strerror}", "run it as its owner") from None
     if cluster in names:
         return Entry(file, cluster, before, None)
-    known = find_known()
+    known = detect_etcd()
     if known is None:
         missing = (
             f"nothing here says how to reach {cluster}: ETCDCTL_ENDPOINTS is not set, and there is no {API_SERVER}"
@@ -147,14 +147,14 @@ def _find_entry(cluster: str) -> Entry:
 
 def _tell_unused(entry: Entry, error: CommandError) -> CommandError:
     """The error of a table that was there before. If its endpoints are dead, it names those that etcdctl has."""
-    from memberflow.local.known_etcd import find_known
+    from memberflow.local.etcd_detection import detect_etcd
     from memberflow.membership.checks import endpoints_row
 
     if ClusterUnreachable.__name__ not in error.message:
         return error
     known = None
     with suppress(MemberflowError):
-        known = find_known()
+        known = detect_etcd()
     if known is None or all(url in error.message for url in known.endpoints):
         return error
     unused = f"so the endpoints of {known.source} were not used"
@@ -172,14 +172,14 @@ async def _check(entry: Entry) -> int:
     """Has a worker look at the cluster, and prints its answer. A new table gets the endpoints of all live voters."""
     from memberflow.cli.doctor import check_clusters
     from memberflow.cli.session import with_worker
-    from memberflow.cli.terminal import busy, print_answer
-    from memberflow.client.ask import inspect
+    from memberflow.cli.terminal import print_structured, spinner
     from memberflow.client.errors import DONE
+    from memberflow.client.inspect import inspect
     from memberflow.membership.checks import live_endpoints
 
     name = entry.cluster
     client, settings = await with_worker()
-    async with busy(f"asking a worker about {name}"):
+    async with spinner(f"asking a worker about {name}"):
         if entry.known and entry.known.endpoints:
             found = (await inspect(client, settings, name)).status
             _check_endpoints(name, entry.known.endpoints, found)
@@ -189,7 +189,9 @@ async def _check(entry: Entry) -> int:
                 raise CommandError(row.code, row.verdict, row.hint)
         inspection = await inspect(client, settings, name)
     voters = [voter.name for voter in inspection.status.voters]
-    if not print_answer({"cluster": name, "file": str(entry.file), "new": entry.known is not None, "voters": voters}):
+    if not print_structured(
+        {"cluster": name, "file": str(entry.file), "new": entry.known is not None, "voters": voters}
+    ):
         _tell(entry, inspection)
     return DONE
 
@@ -197,9 +199,9 @@ async def _check(entry: Entry) -> int:
 def _check_endpoints(name: str, given: tuple[str, ...], found: ClusterStatus) -> None:
     """Raises CommandError where only Temporal's record led to the cluster that was found: it may be another one."""
     from memberflow.client.errors import FAILED
-    from memberflow.membership.checks import leading_to
+    from memberflow.membership.checks import endpoints_for
 
-    if leading_to(found, given, *found.members):
+    if endpoints_for(found, given, *found.members):
         return
     known = ",".join(url for voter in found.voters for url in voter.client_urls)
     message = f"nothing answers at {', '.join(given)}. The {name} that Temporal remembers is at {known}"
@@ -208,12 +210,12 @@ def _check_endpoints(name: str, given: tuple[str, ...], found: ClusterStatus) ->
 
 def _tell(entry: Entry, inspection: Inspection) -> None:
     from memberflow.cli.status import problems, summary
-    from memberflow.cli.terminal import tell
+    from memberflow.cli.terminal import print_stdout
 
     source = " already. To have it written anew, delete its table there"
     if entry.known:
         source = f", from {entry.known.source}"
-    tell(f"{entry.cluster} is in {entry.file}{source}.")
-    tell(summary(inspection.status))
+    print_stdout(f"{entry.cluster} is in {entry.file}{source}.")
+    print_stdout(summary(inspection.status))
     for problem in problems(inspection):
-        tell(problem, 2)
+        print_stdout(problem, 2)

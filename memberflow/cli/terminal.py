@@ -15,7 +15,7 @@ from itertools import pairwise
 from typing import TYPE_CHECKING, Any, TextIO
 
 from memberflow.client.errors import CommandError
-from memberflow.membership.text import visible
+from memberflow.membership.escaping import escape_control_chars
 
 if TYPE_CHECKING:
     from rich.console import Console
@@ -29,7 +29,7 @@ _GAP = "\N{NO-BREAK SPACE}"
 
 
 @dataclass
-class Answer:
+class OutputMode:
     """The format of stdout."""
 
     #: json, name or wide. Empty: text for a person.
@@ -42,29 +42,29 @@ class Answer:
         return self.format == "json"
 
 
-answer = Answer()
+output_mode = OutputMode()
 
 
-def format_in(args: Sequence[str]) -> str:
+def requested_format(args: Sequence[str]) -> str:
     """json, if the arguments ask for it, or otherwise empty. Usage errors are printed in that format too."""
     split = any(option in ("-o", "--output") and value == "json" for option, value in pairwise(args))
     return "json" if split or {"--json", "-ojson", "--output=json"} & set(args) else ""
 
 
-def print_answer(value: Any, names: Iterable[str] = ()) -> bool:
+def print_structured(value: Any, names: Iterable[str] = ()) -> bool:
     """Prints the answer as JSON or names. Prints nothing and returns false when the format is for a person."""
-    if answer.format == "name":
+    if output_mode.format == "name":
         for name in names:
-            print(visible(name))
+            print(escape_control_chars(name))
         return True
-    if answer.is_object:
+    if output_mode.is_object:
         print_object(value)
-    return answer.is_object
+    return output_mode.is_object
 
 
 def print_object(value: Any) -> None:
     """Prints one JSON object on stdout."""
-    answer.given = True
+    output_mode.given = True
     print(json.dumps(value, default=str), flush=True)
 
 
@@ -72,35 +72,35 @@ def print_failure(error: CommandError) -> int:
     """Prints why the command ends, and the next step. For JSON also an object on stdout. Returns the exit code."""
     with suppress(BrokenPipeError):
         if error.message:
-            say(f"memberflow: {error.message}")
+            print_stderr(f"memberflow: {error.message}")
         if error.hint:
-            say(f"Next: {error.hint}")
-        if answer.is_object and not answer.given:
+            print_stderr(f"Next: {error.hint}")
+        if output_mode.is_object and not output_mode.given:
             print_object({"error": error.message, "hint": error.hint, "code": error.code})
     return error.code
 
 
-def say(text: str, indent: int = 0) -> None:
+def print_stderr(text: str, indent: int = 0) -> None:
     """Prints a paragraph for a person on stderr. A drawn progress display moves below it."""
     _print(text, sys.stderr, indent)
 
 
-def tell(text: str, indent: int = 0) -> None:
+def print_stdout(text: str, indent: int = 0) -> None:
     """Prints a paragraph of the answer on stdout. `indent`: of its second and further lines."""
     _print(text, sys.stdout, indent)
 
 
 def _print(text: str, stream: TextIO, indent: int) -> None:
-    for line in visible(text, lines=True).split("\n"):
-        print(fit(line, width_of(stream), indent), file=stream, flush=True)
+    for line in escape_control_chars(text, lines=True).split("\n"):
+        print(wrap_line(line, terminal_width(stream), indent), file=stream, flush=True)
 
 
-def width_of(stream: TextIO) -> int:
+def terminal_width(stream: TextIO) -> int:
     """The columns of a terminal. 0: it is none, and lines are as long as they are."""
     return shutil.get_terminal_size().columns if stream.isatty() else 0
 
 
-def fit(line: str, width: int, indent: int = 0) -> str:
+def wrap_line(line: str, width: int, indent: int = 0) -> str:
     """Wraps a line to `width` columns. It splits no word, and a command only after a backslash, as shells read it."""
     if len(line) <= width or not width:
         return line
@@ -125,7 +125,7 @@ def _continued(line: str, width: int) -> str:
     )
 
 
-def bytes_of(number: int) -> str:
+def format_bytes(number: int) -> str:
     """Bytes for a person."""
     unit = next((unit for unit, size in _SIZES.items() if number >= size), "kB")
     return f"{number / _SIZES[unit]:.1f} {unit}"
@@ -142,9 +142,9 @@ def print_findings(findings: Iterable[tuple[str, str, str]], *, verbose: bool) -
         if word == "fine" and not verbose:
             fine += 1
         else:
-            tell(f"  {word:8} {evidence}{f': {hint}' if hint and word != 'fine' else ''}", 11)
+            print_stdout(f"  {word:8} {evidence}{f': {hint}' if hint and word != 'fine' else ''}", 11)
     if fine:
-        tell(f"  {fine} {'check is' if fine == 1 else 'checks are'} fine")
+        print_stdout(f"  {fine} {'check is' if fine == 1 else 'checks are'} fine")
 
 
 def table(columns: Sequence[str], rows: Iterable[Sequence[str]], width: int = 0) -> list[str]:
@@ -153,7 +153,7 @@ def table(columns: Sequence[str], rows: Iterable[Sequence[str]], width: int = 0)
 
     `width`: that of the terminal, 0 for none.
     """
-    cells = [[visible(cell) for cell in row] for row in rows]
+    cells = [[escape_control_chars(cell) for cell in row] for row in rows]
     widths = [max(map(len, column)) for column in zip(columns, *cells, strict=True)]
     lines = [_row(row, widths) for row in (columns, *cells)]
     if not width or max(map(len, lines)) <= width:
@@ -164,7 +164,7 @@ def table(columns: Sequence[str], rows: Iterable[Sequence[str]], width: int = 0)
     for name, *values in cells:
         blocks.append(name)
         pairs = zip(others, values, strict=True)
-        blocks += [fit(f"  {key.lower():{label - 2}}{value}", width, label) for key, value in pairs if value]
+        blocks += [wrap_line(f"  {key.lower():{label - 2}}{value}", width, label) for key, value in pairs if value]
     return "\n".join(blocks).split("\n")
 
 
@@ -181,7 +181,7 @@ def stderr_console() -> Console:
 
 
 @asynccontextmanager
-async def busy(text: str) -> AsyncIterator[None]:
+async def spinner(text: str) -> AsyncIterator[None]:
     """Shows within a second why the command waits: a spinner on a terminal, elsewhere a line."""
     import asyncio
 
@@ -199,7 +199,7 @@ async def _tell_soon(text: str) -> None:
 
     await asyncio.sleep(_SOON)
     if not sys.stderr.isatty():
-        say(f"{text} …")
+        print_stderr(f"{text} …")
         return
-    with stderr_console().status(visible(text)):
+    with stderr_console().status(escape_control_chars(text)):
         await asyncio.Event().wait()

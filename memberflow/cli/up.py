@@ -10,7 +10,7 @@ import typer
 
 from memberflow.cli.app import SET_UP, app, examples, run
 from memberflow.cli.options import Json, Output
-from memberflow.cli.terminal import print_answer, say
+from memberflow.cli.terminal import print_stderr, print_structured
 
 if TYPE_CHECKING:
     from memberflow.local.background import Background
@@ -44,7 +44,7 @@ def up(
     Where no Temporal is configured, every command does this by itself, and it ends when nothing needs it any more.
     Started by `up`, it runs until Ctrl-C or `memberflow down`. Its data outlives restarts.
     """
-    from memberflow.cli.session import own
+    from memberflow.cli.session import local_temporal
     from memberflow.client.errors import USAGE, CommandError
     from memberflow.local.background import start
     from memberflow.settings import clusters_file, is_temporal_configured, state_dir
@@ -52,8 +52,8 @@ def up(
     file = (clusters or clusters_file()).absolute()
     if not file.exists():
         raise CommandError(USAGE, f"there is no clusters file {file}", "`memberflow setup CLUSTER` writes one")
-    own.background = start(state_dir(), file, port, ui_port)
-    told = own.background.info | {"clusters_file": realpath(own.background.info["clusters_file"])}
+    local_temporal.background = start(state_dir(), file, port, ui_port)
+    told = local_temporal.background.info | {"clusters_file": realpath(local_temporal.background.info["clusters_file"])}
     asked = {"clusters_file": realpath(file), "port": port, "ui_port": ui_port}
     different = [name for name, value in asked.items() if value not in (None, told[name])]
     if different:
@@ -61,9 +61,9 @@ def up(
         text = f"it runs already with other options ({has})"
         raise CommandError(USAGE, text, "stop it with `memberflow down` first")
     if is_temporal_configured():
-        say("Other commands use the Temporal that is configured, and not this one.")
-    own.background.use()
-    run(_up(own.background, detach=detach), json=json, output=output)
+        print_stderr("Other commands use the Temporal that is configured, and not this one.")
+    local_temporal.background.use()
+    run(_up(local_temporal.background, detach=detach), json=json, output=output)
 
 
 async def _up(background: Background, *, detach: bool) -> int:
@@ -89,19 +89,19 @@ async def _up(background: Background, *, detach: bool) -> int:
             await asyncio.to_thread(background.stop)
         elif end.code != DONE:
             raise
-    say("stopped, and the data is kept")
+    print_stderr("stopped, and the data is kept")
     return DONE
 
 
 def _tell(background: Background) -> None:
-    from memberflow.cli.session import OPEN, where_the_ui_is
+    from memberflow.cli.session import OPEN, describe_ui_address
 
     told = background.info
-    if print_answer(told):
+    if print_structured(told):
         return
-    say(f"Temporal and a worker run for {told['clusters_file']}")
-    say(where_the_ui_is(background))
+    print_stderr(f"Temporal and a worker run for {told['clusters_file']}")
+    print_stderr(describe_ui_address(background))
     if told["port"]:
-        say(f"Port {told['port']} is open: every user of this machine can change these clusters.")
+        print_stderr(f"Port {told['port']} is open: every user of this machine can change these clusters.")
     elif not told["isolated"]:
-        say(OPEN)
+        print_stderr(OPEN)

@@ -17,13 +17,13 @@ from temporalio.runtime import Runtime
 from temporalio.service import HttpConnectProxyConfig, RPCError
 
 from memberflow.client.errors import (
-    OUT_OF_REACH,
+    UNAVAILABLE,
     USAGE,
     CommandError,
-    brief,
-    how_to_reach,
     is_not_allowed,
     not_allowed,
+    summarize_rpc_error,
+    unavailable_hint,
 )
 from memberflow.client.payloads import DATA_CONVERTER
 from memberflow.settings import Settings, quiet_runtime
@@ -49,7 +49,7 @@ async def connect(settings: Settings, runtime: Runtime | None = None) -> Client:
     """
     Connects to Temporal within seconds. Without `runtime` it has a runtime without metrics.
 
-    Raises CommandError: with OUT_OF_REACH when the server does not answer, with USAGE when it refuses the caller, or
+    Raises CommandError: with UNAVAILABLE when the server does not answer, with USAGE when it refuses the caller, or
     when none is configured.
     """
     if not settings.address:
@@ -60,7 +60,7 @@ async def connect(settings: Settings, runtime: Runtime | None = None) -> Client:
         raise CommandError(USAGE, f"there is no clusters file {settings.clusters_file}", hint)
     runtime = runtime or quiet_runtime()
     options = {"identity": f"memberflow {caller()} {os.getpid()}", **settings.temporal}
-    if settings.is_own_temporal:
+    if settings.is_local_temporal:
         proxy = HttpConnectProxyConfig(settings.address)
         options |= {"target_host": "temporal:7233", "http_connect_proxy_config": proxy}
     deadline = max(CONNECT_DEADLINE, settings.patience)
@@ -75,7 +75,7 @@ async def connect(settings: Settings, runtime: Runtime | None = None) -> Client:
             raise not_allowed(error) from error
         why = plain_reason(str(error)) or f"no answer within {deadline:.0f} s"
         message = f"Temporal at {settings.address} is out of reach: {why}"
-        raise CommandError(OUT_OF_REACH, message, how_to_reach(settings)) from error
+        raise CommandError(UNAVAILABLE, message, unavailable_hint(settings)) from error
 
 
 def plain_reason(text: str) -> str:
@@ -88,7 +88,7 @@ def plain_reason(text: str) -> str:
     return found[1] if found else text
 
 
-async def polled_lately(
+async def recent_pollers(
     client: Client, task_queue: str, kind: TaskQueueType.ValueType = WORKFLOW_TASKS
 ) -> dict[str, str]:
     """
@@ -109,10 +109,10 @@ async def polled_lately(
 
 
 async def workflow_pollers(client: Client, task_queue: str, patience: float) -> dict[str, str]:
-    """As `polled_lately`, of those that poll for workflows. Waits so many seconds for a worker that is starting."""
+    """As `recent_pollers`, of those that poll for workflows. Waits so many seconds for a worker that is starting."""
     deadline = time.monotonic() + patience
     while True:
-        pollers = await polled_lately(client, task_queue)
+        pollers = await recent_pollers(client, task_queue)
         if pollers or time.monotonic() > deadline:
             return pollers
         await asyncio.sleep(0.1)
@@ -120,7 +120,7 @@ async def workflow_pollers(client: Client, task_queue: str, patience: float) -> 
 
 async def require_worker(client: Client, settings: Settings, hint: str = "") -> str:
     """
-    Raises CommandError with OUT_OF_REACH when no worker polls the task queue. `hint` is added to the advice.
+    Raises CommandError with UNAVAILABLE when no worker polls the task queue. `hint` is added to the advice.
 
     Returns why this could not be checked. Empty when it was checked. A caller without the right to ask goes on all the
     same.
@@ -130,15 +130,15 @@ async def require_worker(client: Client, settings: Settings, hint: str = "") -> 
             return ""
     except RPCError as error:
         if is_not_allowed(error) or error.status.name == "UNIMPLEMENTED":
-            return f"cannot check whether a worker polls {settings.task_queue!r}: {brief(error)}"
+            return f"cannot check whether a worker polls {settings.task_queue!r}: {summarize_rpc_error(error)}"
         raise
     raise CommandError(
-        OUT_OF_REACH,
+        UNAVAILABLE,
         f"no worker polls the task queue {settings.task_queue!r} in namespace {settings.namespace!r}",
-        "; ".join(part for part in (how_to_get_one(settings), hint) if part),
+        "; ".join(part for part in (no_worker_hint(settings), hint) if part),
     )
 
 
-def how_to_get_one(settings: Settings) -> str:
+def no_worker_hint(settings: Settings) -> str:
     """The next step where no worker answers."""
-    return how_to_reach(settings) if settings.is_own_temporal else "start one with `memberflow worker`"
+    return unavailable_hint(settings) if settings.is_local_temporal else "start one with `memberflow worker`"

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 DONE = 0
 FAILED = 1
 USAGE = 2
-OUT_OF_REACH = 3
+UNAVAILABLE = 3
 STILL_RUNNING = 4
 REFUSED = 5
 INTERRUPTED = 130
@@ -114,21 +114,21 @@ def not_allowed(error: Exception) -> CommandError:
     return CommandError(USAGE, f"Temporal at {read_settings().address} refuses this caller: {error}", _CHECK_ACCESS)
 
 
-def how_to_reach(settings: Settings) -> str:
+def unavailable_hint(settings: Settings) -> str:
     """The next step where Temporal does not answer."""
-    if settings.is_own_temporal:
+    if settings.is_local_temporal:
         log = Path(settings.address.removeprefix("unix:")).with_name("up.log")
         return f"read its log: {log}" if log.exists() else "it has ended: `unset TEMPORAL_ADDRESS`"
     return "check TEMPORAL_ADDRESS. Where none is set, memberflow starts a Temporal of its own"
 
 
-def why_away(error: RPCError) -> str:
+def describe_outage(error: RPCError) -> str:
     """What does not answer, after the word Temporal."""
     behind = next((what for text, what in _BEHIND.items() if text in error.message), "")
     return f"answers, but {behind} does not: {error}" if behind else f"is out of reach: {error}"
 
 
-def brief(error: RPCError) -> str:
+def summarize_rpc_error(error: RPCError) -> str:
     """An error of an optional question, in a few words: the status and Temporal's text."""
     return f"{error.message} ({error.status.name})"
 
@@ -147,6 +147,6 @@ def _temporal_error(error: RPCError) -> CommandError:
         return not_allowed(error)
     if error.status.name in _AWAY:
         # The connection was made, so the address is right.
-        hint = how_to_reach(settings) if settings.is_own_temporal else "ask who runs Temporal"
-        return CommandError(OUT_OF_REACH, f"Temporal at {settings.address} {why_away(error)}", hint)
+        hint = unavailable_hint(settings) if settings.is_local_temporal else "ask who runs Temporal"
+        return CommandError(UNAVAILABLE, f"Temporal at {settings.address} {describe_outage(error)}", hint)
     return CommandError(FAILED, f"Temporal at {settings.address} refused: {error} ({error.status.name})")

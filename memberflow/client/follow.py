@@ -11,9 +11,9 @@ from datetime import timedelta
 from temporalio.client import Client, WorkflowFailureError
 from temporalio.service import RPCError
 
-from memberflow.client.errors import OUT_OF_REACH, CommandError, is_no_namespace, is_not_allowed, why_away
+from memberflow.client.change_status import ChangeStatus, read_change_status
+from memberflow.client.errors import UNAVAILABLE, CommandError, describe_outage, is_no_namespace, is_not_allowed
 from memberflow.client.runs import Handle
-from memberflow.client.sight import Sight, see
 
 # Seconds. A server or a worker that is away for longer than _SILENCE is mentioned. After _GIVE_UP a server is given up.
 _SILENCE = 5.0
@@ -21,28 +21,30 @@ _GIVE_UP = 60.0
 
 
 @dataclass(frozen=True)
-class Away:
+class TemporalUnavailable:
     """Temporal has not answered for some seconds. Following goes on. The text comes after its name."""
 
-    text: str
+    message: str
 
 
-async def follow(client: Client, handle: Handle, timeout: timedelta | None = None) -> AsyncGenerator[Sight | Away]:
+async def follow(
+    client: Client, handle: Handle, timeout: timedelta | None = None
+) -> AsyncGenerator[ChangeStatus | TemporalUnavailable]:
     """
     Yields each look at the change. The last one has its `end`.
 
-    It stops after `timeout`, but never before its first look. Raises CommandError with OUT_OF_REACH when the server
+    It stops after `timeout`, but never before its first look. Raises CommandError with UNAVAILABLE when the server
     stays away.
     """
     clock = asyncio.get_running_loop().time
     begun = answered = heard = clock()
-    seen: Sight | None = None
+    seen: ChangeStatus | None = None
     end: asyncio.Task[None] | None = None
     try:
         while True:
             calls = 1
             try:
-                seen = await see(client, handle, seen)
+                seen = await read_change_status(client, handle, seen)
                 answered, calls = clock(), seen.calls
                 heard = answered if seen.view or seen.end else heard
                 seen = replace(seen, silent=answered - heard > _SILENCE)
@@ -50,8 +52,8 @@ async def follow(client: Client, handle: Handle, timeout: timedelta | None = Non
                 if seen.end:
                     return
             except RPCError as error:
-                if text := still_bearable(error, clock() - answered):
-                    yield Away(text)
+                if text := describe_interruption(error, clock() - answered):
+                    yield TemporalUnavailable(text)
             age = clock() - begun
             rest = float("inf") if timeout is None else timeout.total_seconds() - age
             if rest <= 0:
@@ -64,14 +66,14 @@ async def follow(client: Client, handle: Handle, timeout: timedelta | None = Non
                 end = None
             elif not is_paused:
                 end = end or asyncio.create_task(_until_closed(handle))
-            pause = min(pause_after(age, calls), rest)
+            pause = min(poll_interval(age, calls), rest)
             await (asyncio.wait({end}, timeout=pause) if end else asyncio.sleep(pause))
     finally:
         if end:
             end.cancel()
 
 
-def pause_after(age: float, calls: int) -> float:
+def poll_interval(age: float, calls: int) -> float:
     """
     Seconds until the next look: 0.2 at first, and ever longer.
 
@@ -81,23 +83,23 @@ def pause_after(age: float, calls: int) -> float:
     return max(0.2, min(age / 15, 2.4 * calls))
 
 
-def still_bearable(error: RPCError, away: float) -> str:
+def describe_interruption(error: RPCError, away: float) -> str:
     """
     The text about a server that has not answered for `away` seconds. Empty for a short silence.
 
-    Raises the error, or CommandError with OUT_OF_REACH, when waiting longer is useless.
+    Raises the error, or CommandError with UNAVAILABLE, when waiting longer is useless.
     """
     if is_no_namespace(error) or is_not_allowed(error):
         raise error
     if error.status.name == "NOT_FOUND":
-        raise CommandError(OUT_OF_REACH, f"the change is gone from Temporal: {error}") from error
+        raise CommandError(UNAVAILABLE, f"the change is gone from Temporal: {error}") from error
     if away > _GIVE_UP:
         raise CommandError(
-            OUT_OF_REACH,
-            f"gave up after {away:.0f} s: Temporal {why_away(error)}",
+            UNAVAILABLE,
+            f"gave up after {away:.0f} s: Temporal {describe_outage(error)}",
             "the change goes on when the server is back: attach to it with `memberflow watch`",
         ) from error
-    return f"{why_away(error)}. Trying again" if away > _SILENCE else ""
+    return f"{describe_outage(error)}. Trying again" if away > _SILENCE else ""
 
 
 async def _until_closed(handle: Handle) -> None:

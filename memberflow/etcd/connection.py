@@ -17,33 +17,33 @@ from http.client import HTTPConnection, HTTPSConnection
 from typing import Any
 from urllib.parse import urlsplit
 
-from memberflow.background import in_background
 from memberflow.etcd import stubs
 from memberflow.membership.errors import InvalidConfiguration
 from memberflow.membership.etcd import Access
 from memberflow.membership.etcd_errors import EtcdError, Kind
+from memberflow.threads import in_background
 
 stubs.install()
 
 import etcd3  # noqa: E402  (its own stubs must not load)
 
 # Bytes. The largest answer over gRPC is a member list of some kB. Of the pages, `/debug/vars` has some 20 kB.
-MOST_MESSAGE_BYTES = 1024 * 1024
-MOST_PAGE_BYTES = 1024 * 1024
+MAX_MESSAGE_BYTES = 1024 * 1024
+MAX_PAGE_BYTES = 1024 * 1024
 
 # Seconds without a call after which a connection closes its socket. A worker looks at many clusters, and each socket
 # costs it a file. gRPC does so once for each channel (measured with 1.85.1), so the next call needs another connection.
-IDLE_AFTER = 50
+IDLE_TIMEOUT = 50
 
 # Only the workflow retries. A member that comes up must be noticed within a second, not after gRPC's 120.
 _OPTIONS = (
     ("grpc.enable_retries", 0),
-    ("grpc.max_receive_message_length", MOST_MESSAGE_BYTES),
+    ("grpc.max_receive_message_length", MAX_MESSAGE_BYTES),
     ("grpc.initial_reconnect_backoff_ms", 50),
     ("grpc.min_reconnect_backoff_ms", 1000),
     ("grpc.max_reconnect_backoff_ms", 500),
     ("grpc.use_local_subchannel_pool", 1),
-    ("grpc.client_idle_timeout_ms", 1000 * IDLE_AFTER),
+    ("grpc.client_idle_timeout_ms", 1000 * IDLE_TIMEOUT),
     # Calls go to the members themselves, not to a proxy that the environment names.
     ("grpc.enable_http_proxy", 0),
     # A machine without power closes no connection. etcd allows a ping every 5 s while a call is under way.
@@ -54,7 +54,7 @@ _OPTIONS = (
 
 class Connection:
     """
-    The calls of one endpoint. Its socket is closed IDLE_AFTER seconds after the last one, or when it is dropped.
+    The calls of one endpoint. Its socket is closed IDLE_TIMEOUT seconds after the last one, or when it is dropped.
 
     The constructor raises Unreachable for a malformed client URL, and InvalidConfiguration for unusable certificate
     files.
@@ -102,9 +102,9 @@ def get(url: str, path: str, context: ssl.SSLContext | None, within: float) -> t
                 raise TimeoutError
             connection.request("GET", path)
             answer = connection.getresponse()
-            body = answer.read(MOST_PAGE_BYTES + 1)
-            if len(body) > MOST_PAGE_BYTES:
-                raise OSError(0, f"the page has more than {MOST_PAGE_BYTES} bytes")
+            body = answer.read(MAX_PAGE_BYTES + 1)
+            if len(body) > MAX_PAGE_BYTES:
+                raise OSError(0, f"the page has more than {MAX_PAGE_BYTES} bytes")
             return answer.headers, body
 
     try:
@@ -130,7 +130,7 @@ def certificate(url: str, context: ssl.SSLContext, within: float) -> bytes:
     return in_background(shake_hands, "tls").result(within)
 
 
-def nothing_listens(url: str, within: float) -> bool:
+def connection_refused(url: str, within: float) -> bool:
     """Whether the host of a client URL refuses the connection at each of its addresses: no process listens there."""
     try:
         place = host_and_port(url)

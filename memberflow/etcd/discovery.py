@@ -14,7 +14,7 @@ from memberflow.membership.names import find_address
 
 # Seconds for one question, and seconds until DNS is asked again.
 DEADLINE = 2.0
-GOOD_FOR = 60.0
+CACHE_TTL = 60.0
 
 _log = logging.getLogger("memberflow.clusters")
 
@@ -43,7 +43,7 @@ class Discovery:
         service, scheme = ("_etcd-client-ssl", "https") if tls else ("_etcd-client", "http")
         name = f"{service}._tcp.{domain}"
         asked, urls = self._found.get(name, (float("-inf"), ()))
-        if time.monotonic() - asked < GOOD_FOR:
+        if time.monotonic() - asked < CACHE_TTL:
             return urls
         try:
             urls = self._ask(name, scheme)

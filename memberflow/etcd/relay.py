@@ -108,7 +108,7 @@ def metadata_of(context: Any) -> list[tuple[str, str | bytes]]:
 
 
 @dataclass
-class Loser(Relay):
+class ResponseDropper(Relay):
     """Loses the first answer to a method: the caller hears nothing until it gives up."""
 
     method: str
@@ -192,7 +192,7 @@ def main() -> None:
     parser.add_argument("ways", nargs="+", metavar="PORT:UPSTREAM", help="a loopback port, and a member's client port")
     options = parser.parse_args()
     ways = [way.split(":") for way in options.ways]
-    relays = [Loser(int(port), int(upstream), options.method) for port, upstream in ways]
+    relays = [ResponseDropper(int(port), int(upstream), options.method) for port, upstream in ways]
     for relay in relays:
         relay.start()
     sys.stdin.read()

@@ -18,7 +18,7 @@ from pathlib import Path
 from tempfile import TemporaryFile
 from typing import Any
 
-from memberflow.client.errors import OUT_OF_REACH, USAGE, CommandError
+from memberflow.client.errors import UNAVAILABLE, USAGE, CommandError
 from memberflow.local.processes import start_python
 
 #: The last output of a new supervisor to the command that has started it: it listens.
@@ -138,5 +138,5 @@ def _reason(said: bytes) -> CommandError:
     try:
         return CommandError(*json.loads(last))
     except ValueError:
-        killed = CommandError(OUT_OF_REACH, "the Temporal and the worker of this machine were killed", AGAIN)
-        return CommandError(OUT_OF_REACH, last) if last else killed
+        killed = CommandError(UNAVAILABLE, "the Temporal and the worker of this machine were killed", AGAIN)
+        return CommandError(UNAVAILABLE, last) if last else killed

@@ -18,7 +18,7 @@ from collections.abc import Callable
 from http.client import HTTPException
 from pathlib import Path
 
-from memberflow.local.files import write_whole
+from memberflow.local.files import write_atomically
 from memberflow.membership.errors import MemberflowError
 from memberflow.settings import cache_dir
 
@@ -85,7 +85,7 @@ def _cached(target: Path) -> Path:
 def _keep(target: Path, content: bytes) -> Path:
     """Puts the binary into the cache in one step, so that no process ever runs half of it."""
     target.parent.mkdir(parents=True, exist_ok=True)
-    write_whole(target, content, 0o755)
+    write_atomically(target, content, 0o755)
     return target
 
 

@@ -21,7 +21,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
-from memberflow.client.errors import DONE, FAILED, OUT_OF_REACH, USAGE, CommandError
+from memberflow.client.errors import DONE, FAILED, UNAVAILABLE, USAGE, CommandError
 from memberflow.local.background import AGAIN, READY, find
 from memberflow.local.processes import clean_environment, start_python
 from memberflow.local.temporal_server import DAMAGED, set_aside, temporal_cli
@@ -150,14 +150,12 @@ class Supervisor:
         message = told.partition("\n")[0]  # Temporal may have written a line meanwhile
         hint = rest.partition("\n")[0] or f"read its log: {self.log}"
         if name == "worker":
-            return CommandError(USAGE if code == USAGE else OUT_OF_REACH, message, hint)
+            return CommandError(USAGE if code == USAGE else UNAVAILABLE, message, hint)
         reason = message.rpartition(": ")[2]  # behind the names of the server's parts
         if reason.endswith(DAMAGED):
             kept = set_aside(self.folder)
-            return CommandError(
-                OUT_OF_REACH, f"Temporal's data was damaged: {reason}. It is set aside in {kept}", AGAIN
-            )
-        return CommandError(OUT_OF_REACH, f"Temporal can't start: {reason}", hint)
+            return CommandError(UNAVAILABLE, f"Temporal's data was damaged: {reason}. It is set aside in {kept}", AGAIN)
+        return CommandError(UNAVAILABLE, f"Temporal can't start: {reason}", hint)
 
     async def _until_stopped(self) -> CommandError:
         await self.stopped.wait()
@@ -175,7 +173,7 @@ class Supervisor:
     def _has_open_changes(self) -> bool:
         """Whether a change is open, or was open lately. True as well when Temporal does not answer."""
         lately = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(time.time() - self.idle))
-        query = f"WorkflowType != 'ClusterTurn' AND (CloseTime IS NULL OR CloseTime > '{lately}')"
+        query = f"WorkflowType != 'ClusterLock' AND (CloseTime IS NULL OR CloseTime > '{lately}')"
         count = [temporal_cli(), "workflow", "count", "--query", query, "--address", self.info["address"]]
         with suppress(subprocess.TimeoutExpired):
             ran = subprocess.run(count, env=clean_environment(), capture_output=True, timeout=30, check=False)
@@ -220,7 +218,7 @@ def _lock(folder: Path) -> int | None:
         # The processes of an earlier supervisor here may be about to end. Elsewhere only the name may be a moment late.
         if time.monotonic() > began + (_ENDING if owner == here else 1):
             hint = "run the command there, or name a folder of this machine alone in XDG_STATE_HOME"
-            raise CommandError(OUT_OF_REACH, f"{folder} is in use by memberflow on the machine {owner}", hint)
+            raise CommandError(UNAVAILABLE, f"{folder} is in use by memberflow on the machine {owner}", hint)
         time.sleep(0.05)
 
 

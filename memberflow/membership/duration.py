@@ -49,7 +49,7 @@ Duration = Annotated[
 ]
 
 
-def tell_clocks(whose: str, began: float, theirs: float, ended: float) -> str:
+def describe_clock_skew(whose: str, began: float, theirs: float, ended: float) -> str:
     """
     A warning where a clock differs from Temporal's by more than ten seconds. Otherwise empty.
 

@@ -15,7 +15,7 @@ from memberflow.membership.errors import MemberflowError
 
 
 @dataclass(frozen=True, eq=False)
-class Row:
+class ErrorSpec:
     """All that is known of an error."""
 
     #: "no": the call certainly changed nothing. "maybe": it may have been applied, or may still be.
@@ -38,100 +38,104 @@ class Kind(Enum):
     # ---- certainly not applied ----
 
     #: The same peer URLs were added within the same second.
-    MemberExist = Row("no", ("etcdserver: member ID already exist",))
-    PeerURLExist = Row("no", ("etcdserver: Peer URLs already exists",))
+    MemberExist = ErrorSpec("no", ("etcdserver: member ID already exist",))
+    PeerURLExist = ErrorSpec("no", ("etcdserver: Peer URLs already exists",))
     #: The cluster has as many learners as --max-learners permits.
-    TooManyLearners = Row("no", ("etcdserver: too many learner members in cluster",))
-    MemberBadURLs = Row(
+    TooManyLearners = ErrorSpec("no", ("etcdserver: too many learner members in cluster",))
+    MemberBadURLs = ErrorSpec(
         "no",
         ("etcdserver: given member URLs are invalid",),
         hint="a peer URL is scheme://host:port without a path, e.g. https://10.0.0.14:2380",
     )
     #: Removed IDs never come back.
-    MemberNotFound = Row("no", ("etcdserver: member not found",))
+    MemberNotFound = ErrorSpec("no", ("etcdserver: member not found",))
     #: The member is a voter already. Through the leader, this call changed nothing.
-    MemberNotLearner = Row("no", ("etcdserver: can only promote a learner member",))
+    MemberNotLearner = ErrorSpec("no", ("etcdserver: can only promote a learner member",))
     #: Its log is not in sync with the leader's. It may or may not be a learner.
-    LearnerNotReady = Row("no", ("etcdserver: can only promote a learner member which is in sync with leader",))
-    MemberNotEnoughStarted = Row("no", ("etcdserver: re-configuration failed due to not enough started members",))
+    LearnerNotReady = ErrorSpec("no", ("etcdserver: can only promote a learner member which is in sync with leader",))
+    MemberNotEnoughStarted = ErrorSpec("no", ("etcdserver: re-configuration failed due to not enough started members",))
     #: Fewer voters than etcd asks for have been connected to the leader for 5 seconds.
-    Unhealthy = Row(
+    Unhealthy = ErrorSpec(
         "no",
         ("etcdserver: unhealthy cluster",),
         hint="etcd refuses this for 5 s after any member (re)connected, and while a voter is down",
     )
-    NotLeader = Row("no", ("etcdserver: not leader",))
-    BadLeaderTransferee = Row("no", ("etcdserver: bad leader transferee",))
+    NotLeader = ErrorSpec("no", ("etcdserver: not leader",))
+    BadLeaderTransferee = ErrorSpec("no", ("etcdserver: bad leader transferee",))
     #: All calls ask with `hasleader`, so nothing was proposed.
-    NoLeader = Row("no", ("etcdserver: no leader",))
-    NotSupportedForLearner = Row("no", ("etcdserver: rpc not supported for learner",))
-    NotCapable = Row("no", ("etcdserver: not capable",))
+    NoLeader = ErrorSpec("no", ("etcdserver: no leader",))
+    NotSupportedForLearner = ErrorSpec("no", ("etcdserver: rpc not supported for learner",))
+    NotCapable = ErrorSpec("no", ("etcdserver: not capable",))
     #: The leader lagged behind its own log for a second, and didn't propose.
-    TimeoutWaitAppliedIndex = Row("no", ("etcdserver: request timed out, waiting for the applied index took too long",))
-    ClusterIDMismatch = Row("no", ("etcdserver: cluster ID mismatch",))
-    RequestTooManyRequests = Row("no", ("etcdserver: too many requests",))
+    TimeoutWaitAppliedIndex = ErrorSpec(
+        "no", ("etcdserver: request timed out, waiting for the applied index took too long",)
+    )
+    ClusterIDMismatch = ErrorSpec("no", ("etcdserver: cluster ID mismatch",))
+    RequestTooManyRequests = ErrorSpec("no", ("etcdserver: too many requests",))
     #: The member was stopping, and took no proposals any more.
-    RaftStopped = Row("no", ("raft: stopped",))
+    RaftStopped = ErrorSpec("no", ("raft: stopped",))
     #: Raft takes no proposals while leadership is being moved.
-    ProposalDropped = Row("no", ("raft proposal dropped",))
-    Corrupt = Row(
+    ProposalDropped = ErrorSpec("no", ("raft proposal dropped",))
+    Corrupt = ErrorSpec(
         "no",
         ("etcdserver: corrupt cluster",),
         hint="a CORRUPT alarm is active: find the corrupt member before changing the membership",
     )
-    UserEmpty = Row(
+    UserEmpty = ErrorSpec(
         "no",
         ("etcdserver: user name is empty", "auth: user name is empty"),
         hint="set username and password_file for this cluster in the clusters file",
     )
     #: The common name of the client certificate is not an etcd user.
-    UserNotFound = Row(
+    UserNotFound = ErrorSpec(
         "no",
         ("etcdserver: user name not found",),
         hint="add the user to etcd, or set username and password_file for this cluster in the clusters file",
     )
-    AuthFailed = Row(
+    AuthFailed = ErrorSpec(
         "no",
         ("etcdserver: authentication failed, invalid user ID or password",),
         hint="check username and password_file of this cluster in the clusters file",
     )
-    AuthNotEnabled = Row("no", ("etcdserver: authentication is not enabled",))
+    AuthNotEnabled = ErrorSpec("no", ("etcdserver: authentication is not enabled",))
     #: It expired, or the member that kept it was restarted.
-    InvalidAuthToken = Row("no", ("etcdserver: invalid auth token", "auth: invalid auth token"))
-    AuthOldRevision = Row("no", ("etcdserver: revision of auth store is old",))
-    PermissionDenied = Row(
+    InvalidAuthToken = ErrorSpec("no", ("etcdserver: invalid auth token", "auth: invalid auth token"))
+    AuthOldRevision = ErrorSpec("no", ("etcdserver: revision of auth store is old",))
+    PermissionDenied = ErrorSpec(
         "no",
         ("etcdserver: permission denied", "auth: permission denied"),
         hint="membership changes need a user with etcd's role root",
     )
     #: The address has no TLS and is not in the clusters file, so it gets no token.
-    Untrusted = Row("no")
+    Untrusted = ErrorSpec("no")
     #: The server doesn't know the call.
-    Unimplemented = Row("no", code="UNIMPLEMENTED")
+    Unimplemented = ErrorSpec("no", code="UNIMPLEMENTED")
     #: No connection was made, so nothing was sent.
-    Unreachable = Row("no", hint="is the member up, and can the worker reach this address?")
+    Unreachable = ErrorSpec("no", hint="is the member up, and can the worker reach this address?")
     #: A server is there, and TLS keeps this client from it.
-    Guarded = Row("no", hint="the server wants a certificate that its CA has issued")
+    Guarded = ErrorSpec("no", hint="the server wants a certificate that its CA has issued")
 
     # ---- perhaps applied ----
 
-    DeadlineExceeded = Row(
+    DeadlineExceeded = ErrorSpec(
         "maybe", ("etcdserver: context deadline exceeded", "context deadline exceeded"), "DEADLINE_EXCEEDED"
     )
-    Canceled = Row("maybe", ("etcdserver: request canceled", "etcdserver: request cancelled"), "CANCELLED")
+    Canceled = ErrorSpec("maybe", ("etcdserver: request canceled", "etcdserver: request cancelled"), "CANCELLED")
     #: The connection broke while the call was outstanding.
-    ConnectionLost = Row("maybe")
+    ConnectionLost = ErrorSpec("maybe")
     #: A leader that just removed itself answers this, too.
-    Stopped = Row("maybe", ("etcdserver: server stopped",))
-    Timeout = Row("maybe", ("etcdserver: request timed out",))
-    TimeoutDueToLeaderFail = Row("maybe", ("etcdserver: request timed out, possibly due to previous leader failure",))
-    TimeoutDueToConnectionLost = Row("maybe", ("etcdserver: request timed out, possibly due to connection lost",))
+    Stopped = ErrorSpec("maybe", ("etcdserver: server stopped",))
+    Timeout = ErrorSpec("maybe", ("etcdserver: request timed out",))
+    TimeoutDueToLeaderFail = ErrorSpec(
+        "maybe", ("etcdserver: request timed out, possibly due to previous leader failure",)
+    )
+    TimeoutDueToConnectionLost = ErrorSpec("maybe", ("etcdserver: request timed out, possibly due to connection lost",))
     #: The leader may have moved all the same.
-    TimeoutLeaderTransfer = Row("maybe", ("etcdserver: request timed out, leader transfer took too long",))
+    TimeoutLeaderTransfer = ErrorSpec("maybe", ("etcdserver: request timed out, leader transfer took too long",))
     #: A read met an election.
-    LeaderChanged = Row("maybe", ("etcdserver: leader changed",))
+    LeaderChanged = ErrorSpec("maybe", ("etcdserver: leader changed",))
     #: A text that is not in this table. Code and text are kept.
-    Unrecognized = Row("maybe", hint="the log of the member may say more")
+    Unrecognized = ErrorSpec("maybe", hint="the log of the member may say more")
 
 
 #: Etcd refuses the worker's user. Waiting does not help.
@@ -146,7 +150,7 @@ class EtcdError(MemberflowError):
         self.kind = kind
         self.hint = kind.value.hint
         #: The text and gRPC's code, as they came.
-        self.text = text
+        self.message = text
         self.code = code
         self.endpoint = endpoint
 
@@ -159,11 +163,15 @@ class EtcdError(MemberflowError):
         return self.kind.value.applied
 
     def __str__(self) -> str:
-        told = f"{self.endpoint}: {plain(self.text)}" if self.endpoint else plain(self.text)
+        told = (
+            f"{self.endpoint}: {simplify_grpc_message(self.message)}"
+            if self.endpoint
+            else simplify_grpc_message(self.message)
+        )
         return f"{told} ({self.code})" if self.kind is Kind.Unrecognized and self.code else told
 
 
-def is_one(error: object, *kinds: Kind) -> TypeGuard[EtcdError]:
+def has_kind(error: object, *kinds: Kind) -> TypeGuard[EtcdError]:
     """Whether this is one of these errors of etcd."""
     return isinstance(error, EtcdError) and error.kind in kinds
 
@@ -187,7 +195,7 @@ _PLAIN = {
 }
 
 
-def plain(text: str) -> str:
+def simplify_grpc_message(text: str) -> str:
     """The cause in gRPC's text for a call that failed, without addresses that are already in the error."""
     if unresolved := _UNRESOLVED.match(text):
         return f"the name {unresolved[1]} cannot be resolved"

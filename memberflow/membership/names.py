@@ -11,10 +11,10 @@ from urllib.parse import urlsplit
 from pydantic import AfterValidator
 
 # A workflow ID is made of two names and etcd writes a name into every line of its log.
-LONGEST_NAME = 128
+MAX_NAME_LENGTH = 128
 _LONGEST_HOST = 253
 #: The most peer URLs that one member may have.
-MOST_PEER_URLS = 16
+MAX_PEER_URLS = 16
 
 _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]*")
 _LABEL = r"[a-z0-9_](?:[a-z0-9_-]{0,61}[a-z0-9_])?"
@@ -33,8 +33,8 @@ def check_name(value: str) -> str:
 
     Raises ValueError for a name that could not stand in a workflow ID or in ETCD_INITIAL_CLUSTER.
     """
-    if len(value) > LONGEST_NAME:
-        raise ValueError(f"a name of {len(value)} characters is too long: use {LONGEST_NAME} at most")
+    if len(value) > MAX_NAME_LENGTH:
+        raise ValueError(f"a name of {len(value)} characters is too long: use {MAX_NAME_LENGTH} at most")
     if not _NAME.fullmatch(value):
         raise ValueError(
             f"{value!r} is not a valid name: use letters, digits, '.', '_' and '-', first a letter or digit"
@@ -61,7 +61,7 @@ def is_same_host(name: str, other: str) -> bool:
 
 def is_name(value: str) -> bool:
     """Whether `check_name` accepts a name that came from a cluster."""
-    return len(value) <= LONGEST_NAME and _NAME.fullmatch(value) is not None
+    return len(value) <= MAX_NAME_LENGTH and _NAME.fullmatch(value) is not None
 
 
 @dataclass(frozen=True)
@@ -89,7 +89,7 @@ class Address:
         return bool(self.ip and self.ip.is_unspecified)
 
     @property
-    def place(self) -> tuple[str, int]:
+    def host_port(self) -> tuple[str, int]:
         """Host and port, without the scheme. 127.0.0.1 and ::1 become `localhost`."""
         host = "localhost" if self.host in ("127.0.0.1", "::1") else self.host
         return host, self.port
@@ -141,10 +141,10 @@ def find_address(url: str) -> Address | None:
         return None
 
 
-def place_of(url: str) -> tuple[str, int] | None:
+def host_port_of(url: str) -> tuple[str, int] | None:
     """Host and port of a URL that came from a cluster, None where `find_address` finds none."""
     address = find_address(url)
-    return address.place if address else None
+    return address.host_port if address else None
 
 
 def is_loopback(url: str) -> bool:

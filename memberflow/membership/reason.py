@@ -1,4 +1,4 @@
-"""The reason of a wait, a refusal or a failure."""
+"""Reasons: why a change waits, warns, is refused or fails."""
 
 from __future__ import annotations
 
@@ -7,13 +7,18 @@ from dataclasses import dataclass
 
 @dataclass(frozen=True)
 class Reason:
-    """A reason and the next step, for a person. The terminal shows the text of a judgement unchanged."""
+    """
+    A human-readable message with a machine-readable code, in the manner of a Kubernetes condition.
 
-    text: str
-    #: The next thing to do. Empty where nothing is to be done.
+    Programs, including memberflow itself, must branch on `code` only. The wording of `message` and `hint` may change
+    in any release.
+    """
+
+    message: str
+    #: What the operator should do next. Empty if no action is needed.
     hint: str = ""
-    #: The name under which the runbook explains it, and Temporal's UI shows it. Empty where it stops nothing.
-    name: str = ""
+    #: A stable CamelCase identifier: a `Code` for waits and warnings, or a `Failure` or an etcd error name otherwise.
+    code: str = ""
 
     def __str__(self) -> str:
-        return f"{self.text} ({self.name})" if self.name else self.text
+        return f"{self.message} ({self.code})" if self.code else self.message

@@ -8,7 +8,7 @@ from types import MappingProxyType
 
 from pydantic import ValidationError
 
-from memberflow.membership.text import visible
+from memberflow.membership.escaping import escape_control_chars
 
 _WORDS = {
     "extra_forbidden": "unknown key",
@@ -25,7 +25,7 @@ _MOST_ERRORS = 5
 _LONGEST = 300
 
 
-def explain(error: ValidationError, known: Mapping[str, str] = MappingProxyType({})) -> str:
+def format_validation_error(error: ValidationError, known: Mapping[str, str] = MappingProxyType({})) -> str:
     """
     The first errors of a failed validation as `field: expectation`, separated by semicolons.
 
@@ -45,7 +45,7 @@ def _one(location: tuple[int | str, ...], kind: str, message: str, known: Mappin
     text = _shortened(_WORDS.get(kind, message.removeprefix("Value error, ")))
     if kind == "extra_forbidden" and (like := get_close_matches(str(location[-1])[:_LONGEST], known, 1)):
         text += f" (did you mean {known[like[0]]}?)"
-    return f"{_shortened(visible(field.lstrip('.')))}: {text}" if field else text
+    return f"{_shortened(escape_control_chars(field.lstrip('.')))}: {text}" if field else text
 
 
 def _shortened(text: str) -> str:

@@ -8,7 +8,7 @@ from collections.abc import AsyncIterator, Callable, Coroutine
 from contextlib import asynccontextmanager, suppress
 from http import HTTPStatus
 
-from memberflow.client.errors import OUT_OF_REACH, CommandError
+from memberflow.client.errors import UNAVAILABLE, CommandError
 
 #: The answer to a path: the text, and whether all is well.
 Answer = Callable[[], Coroutine[None, None, tuple[str, bool]]]
@@ -16,7 +16,7 @@ Answer = Callable[[], Coroutine[None, None, tuple[str, bool]]]
 # Seconds from the connection to the last byte of its answer.
 _PATIENCE = 15.0
 # Each client is an open file, and the worker needs others for Temporal and etcd.
-_MOST_CLIENTS = 32
+_MAX_CLIENTS = 32
 
 
 @asynccontextmanager
@@ -25,12 +25,12 @@ async def serving(address: tuple[str, int], answers: dict[str, Answer]) -> Async
     Answers HTTP requests until the block ends, on the event loop of this call. A loop that stands still answers none.
 
     Where too many clients are connected, the first of them loses its connection. Raises CommandError with
-    OUT_OF_REACH when the address cannot be listened at.
+    UNAVAILABLE when the address cannot be listened at.
     """
     clients: dict[StreamWriter, None] = {}
 
     async def serve(reader: StreamReader, writer: StreamWriter) -> None:
-        if len(clients) >= _MOST_CLIENTS:
+        if len(clients) >= _MAX_CLIENTS:
             first = next(iter(clients))
             del clients[first]
             first.transport.abort()
@@ -47,7 +47,7 @@ async def serving(address: tuple[str, int], answers: dict[str, Answer]) -> Async
     except OSError as error:
         # At a boot, the address may come later than the worker. So it is started again.
         message = f"cannot listen at {host}:{port} for the metrics: {error.strerror or error}"
-        raise CommandError(OUT_OF_REACH, message, "change --metrics or MEMBERFLOW_METRICS") from error
+        raise CommandError(UNAVAILABLE, message, "change --metrics or MEMBERFLOW_METRICS") from error
     try:
         yield
     finally:

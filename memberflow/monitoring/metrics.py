@@ -18,8 +18,8 @@ from temporalio.client import Client
 from temporalio.runtime import PrometheusConfig
 from temporalio.service import RPCError
 
-from memberflow.client.connect import ACTIVITY_TASKS, polled_lately
-from memberflow.client.errors import brief, is_not_allowed
+from memberflow.client.connect import ACTIVITY_TASKS, recent_pollers
+from memberflow.client.errors import is_not_allowed, summarize_rpc_error
 from memberflow.clusters import ClustersFile
 from memberflow.membership.model import Member
 from memberflow.monitoring.endpoint import serving
@@ -58,7 +58,7 @@ async def _measure(*parts: Callable[[], Awaitable[None]]) -> None:
 
 
 @asynccontextmanager
-async def shown(
+async def serve_metrics(
     address: tuple[str, int] | None,
     exporter: PrometheusConfig | None,
     client: Client,
@@ -81,7 +81,7 @@ async def shown(
     ready = Gauge(meter, "memberflow_ready", "1: connected to Temporal and polling. 0: not.", "task_queue")
 
     async def measure_ready() -> None:
-        is_ready = float(not await why_not_ready(client, serves))
+        is_ready = float(not await readiness_problem(client, serves))
         ready.show({(queue,): is_ready for queue in serves})
 
     async def metrics() -> tuple[str, bool]:
@@ -91,7 +91,7 @@ async def shown(
         return "ok\n", True
 
     async def readyz() -> tuple[str, bool]:
-        why = await why_not_ready(client, serves)
+        why = await readiness_problem(client, serves)
         return f"{why or 'ok'}\n", not why
 
     measuring = asyncio.create_task(
@@ -109,7 +109,7 @@ def _exported(url: str) -> str:
         return str(answer.read().decode())
 
 
-async def why_not_ready(client: Client, serves: Collection[str]) -> str:
+async def readiness_problem(client: Client, serves: Collection[str]) -> str:
     """
     Why Temporal does not answer this worker, or has not seen it poll a queue that it serves. Empty: it is ready.
 
@@ -118,11 +118,11 @@ async def why_not_ready(client: Client, serves: Collection[str]) -> str:
     try:
         async with asyncio.timeout(_ANSWERS_WITHIN):
             for queue in serves:
-                if client.identity not in await polled_lately(client, queue, ACTIVITY_TASKS):
+                if client.identity not in await recent_pollers(client, queue, ACTIVITY_TASKS):
                     return f"Temporal has not seen this worker poll the task queue {queue!r} yet"
     except TimeoutError:
         return f"Temporal has not answered within {_ANSWERS_WITHIN:.0f} s"
     except RPCError as error:
         if not is_not_allowed(error):
-            return f"Temporal does not answer: {brief(error)}"
+            return f"Temporal does not answer: {summarize_rpc_error(error)}"
     return ""

@@ -9,7 +9,7 @@ from typing import Any
 from memberflow.local.etcd_cluster import LocalMember
 from support.checks.puts import Puts
 from support.faults.troubles import Prepare, nothing
-from support.parts.lab import LOOSE, Cluster, Lab, ends, follower
+from support.harness.lab import LOOSE, Cluster, Lab, ends, follower
 
 ONCE, ONCE_OR_TWICE = (1, 1), (1, 2)
 

@@ -6,7 +6,7 @@ from typing import Self
 
 from memberflow.local.etcd_cluster import LocalMember
 from support.checks.puts import Puts
-from support.parts.lab import Cluster, ends
+from support.harness.lab import Cluster, ends
 
 
 class Replacing:

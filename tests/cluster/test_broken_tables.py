@@ -5,7 +5,7 @@ from __future__ import annotations
 from contextlib import contextmanager
 
 from support.checks.afterwards import Before
-from support.parts.lab import Cluster, Lab, eventually
+from support.harness.lab import Cluster, Lab, eventually
 
 
 @contextmanager
@@ -31,7 +31,7 @@ def test_a_table_that_is_broken_meanwhile(lab):
     cluster = lab.cluster()
     before = Before(cluster)
     join = cluster.join(cluster.new_member())
-    join.handover()
+    join.member_env()
     with broken(cluster):
         eventually(lambda: "oops: unknown key" in lab.run("doctor").stdout, "doctor to say so")
         join.start_member()
@@ -45,7 +45,7 @@ def test_a_worker_that_starts_beside_another_broken_table(lab):
     cluster, other = lab.cluster(), lab.cluster()
     before = Before(cluster)
     join = cluster.join(cluster.new_member())
-    join.handover()
+    join.member_env()
     with broken(other):
         start_anew(lab)
         join.start_member()
@@ -61,7 +61,7 @@ def test_a_worker_that_starts_with_the_own_table_broken(lab):
     cluster, _good = lab.cluster(), lab.cluster()  # a worker without any good table does not start
     before = Before(cluster)
     join = cluster.join(cluster.new_member())
-    join.handover()
+    join.member_env()
     workflow_id = cluster.workflow_id(join.new)
     with broken(cluster):
         start_anew(lab)

@@ -6,8 +6,8 @@ import signal
 
 from support.checks.afterwards import Before
 from support.faults.deaths import leader_stopped_while_it_answers
-from support.parts.lab import eventually
-from support.parts.relay import Fault
+from support.harness.lab import eventually
+from support.harness.relay import Fault
 
 # Seconds within which a change goes on after its worker was killed and started again, on a slow machine too.
 GOES_ON_WITHIN = 90

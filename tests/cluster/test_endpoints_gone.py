@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from memberflow.local.processes import free_port
-from support.parts.lab import eventually
+from support.harness.lab import eventually
 
 
 def test_a_held_join_ends_well_at_a_worker_that_knows_no_living_endpoint(lab):

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from support.parts.lab import once
-from support.parts.relay import Fault
+from support.harness.lab import once
+from support.harness.relay import Fault
 
 
 def test_cancelled_as_the_promote_is_answered(lab):

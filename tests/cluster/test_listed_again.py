@@ -6,9 +6,9 @@ import json
 import re
 import subprocess
 
-from support.parts.etcd_tools import tool
-from support.parts.etcd_versions import etcd_3_5_1, exact, newest
-from support.parts.lab import eventually
+from support.harness.etcd_tools import tool
+from support.harness.etcd_versions import etcd_3_5_1, exact, newest
+from support.harness.lab import eventually
 
 GONE = "abcdef0123456789"
 ROW = {"id": int(GONE, 16), "peerURLs": ["http://127.0.0.1:1"], "name": "old", "clientURLs": ["http://127.0.0.1:2"]}

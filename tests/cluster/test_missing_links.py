@@ -8,7 +8,7 @@ from contextlib import nullcontext
 import pytest
 
 from memberflow.etcd.stubs import rpc_pb2
-from support.parts.lab import eventually, follower
+from support.harness.lab import eventually, follower
 
 
 def test_a_member_that_only_the_leader_reaches_gets_no_vote(lab):

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from support.parts.lab import LOOSE, Cluster, LocalMember, ends, eventually, follower
+from support.harness.lab import LOOSE, Cluster, LocalMember, ends, eventually, follower
 
 
 def assert_not_asked_from_the_removal_on(cluster: Cluster, member: LocalMember) -> None:

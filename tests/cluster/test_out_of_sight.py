@@ -8,8 +8,8 @@ from dataclasses import replace
 import pytest
 
 from memberflow.local.processes import free_port
-from support.parts.lab import LOOSE, eventually, follower
-from support.parts.member import Member
+from support.harness.lab import LOOSE, eventually, follower
+from support.harness.member import Member
 
 
 def voters(lab, cluster, silent):

@@ -7,8 +7,8 @@ from one_removal import ONCE, ONCE_OR_TWICE, Row, remove_in_trouble
 
 from support.faults.deaths import leader_killed
 from support.faults.troubles import spoil
-from support.parts.lab import LOOSE, Cluster, dead_follower, follower
-from support.parts.relay import Fault
+from support.harness.lab import LOOSE, Cluster, dead_follower, follower
+from support.harness.relay import Fault
 
 TABLE = [
     Row("no trouble"),

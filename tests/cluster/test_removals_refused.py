@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from memberflow.etcd.stubs import rpc_pb2
-from support.parts.lab import LOOSE, dead_follower, eventually, follower
+from support.harness.lab import LOOSE, dead_follower, eventually, follower
 
 REFUSED = [
     ("fewer voters than min_voters", 3, {}, (), "TooFewVoters", "min_voters is 3"),

@@ -11,7 +11,7 @@ from one_replacement import Replacing
 from memberflow.etcd.stubs import rpc_pb2
 from support.checks.puts import Puts
 from support.faults.deaths import kill_and_restart
-from support.parts.lab import Cluster, Lab, dead_follower, eventually, follower
+from support.harness.lab import Cluster, Lab, dead_follower, eventually, follower
 
 
 def ordered(cluster: Cluster) -> list[str]:
@@ -52,7 +52,7 @@ def waiting_add(lab: Lab, cluster: Cluster):
         theirs = client.clusterstub.MemberAdd(learner, timeout=5).member.ID
         old, new = follower(cluster), cluster.new_member()
         replacement, workflow_id = cluster.replace(old.name, new), cluster.workflow_id(new, "replace")
-        eventually(lambda: "takes the learner slot" in lab.waits_for(workflow_id), "the add to wait")
+        eventually(lambda: "takes the learner slot" in lab.waiting_for(workflow_id), "the add to wait")
         yield replacement, old, workflow_id
         client.remove_member(theirs)
 
@@ -74,9 +74,9 @@ def test_a_member_that_restarts_while_the_add_waits(lab):
     with waiting_add(lab, cluster) as (replacement, old, workflow_id):
         for _ in range(2):
             old.kill()
-            eventually(lambda: "is down, so it leaves first" in lab.waits_for(workflow_id), "a look without it")
+            eventually(lambda: "is down, so it leaves first" in lab.waiting_for(workflow_id), "a look without it")
             old.start()
-            eventually(lambda: "takes the learner slot" in lab.waits_for(workflow_id), "the add to wait again")
+            eventually(lambda: "takes the learner slot" in lab.waiting_for(workflow_id), "the add to wait again")
     replacement.start_member()
     end = replacement.wait()
     assert (end.code, end.answer["outcome"], ordered(cluster)) == (0, "replaced", ADD_FIRST), end
@@ -124,7 +124,7 @@ def test_a_new_member_that_never_starts(lab):
     left = {i: role for i, role in cluster.roles().items() if i != cluster.id_of(old)}
     with Puts(cluster) as puts:
         replace = cluster.replace(old.name, new)
-        replace.handover()
+        replace.member_env()
         end = replace.wait()
         assert (end.code, end.answer["outcome"]) == (1, "failed"), end
         assert "old removed, new not joined" in end.answer["reason"]

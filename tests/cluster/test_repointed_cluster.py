@@ -8,8 +8,8 @@ from memberflow.etcd.client import EtcdClient
 from memberflow.membership.etcd import Access
 from support.checks.afterwards import Before
 from support.faults.repointed import another_cluster, lead_away, lead_back, sees_the_other
-from support.parts.lab import Cluster, Join, Lab, LocalMember, eventually, once
-from support.parts.relay import Fault
+from support.harness.lab import Cluster, Join, Lab, LocalMember, eventually, once
+from support.harness.relay import Fault
 
 
 @pytest.fixture
@@ -24,7 +24,7 @@ def joins_and_is_led_away(lab: Lab, other: LocalMember) -> tuple[Cluster, Before
     cluster = lab.cluster()
     before = Before(cluster)
     join = cluster.join(cluster.new_member())
-    join.handover()
+    join.member_env()
     lead_away(cluster, other)
     return cluster, before, join
 
@@ -124,4 +124,4 @@ def test_two_names_of_one_cluster(lab):
 def id_of(member):
     """The ID of a member's cluster, as etcd prints it."""
     client = EtcdClient(Access((member.client_url,)))
-    return client.look().cluster_id
+    return client.check_status().cluster_id

@@ -18,8 +18,8 @@ import pytest
 from memberflow.local.etcd_cluster import LocalMember
 from memberflow.local.processes import Child
 from support.faults.troubles import add_by_hand
-from support.parts.etcd_tools import tool
-from support.parts.lab import Cluster, Ended, ends, eventually, follower
+from support.harness.etcd_tools import tool
+from support.harness.lab import Cluster, Ended, ends, eventually, follower
 
 PAGE = (Path(__file__).parents[2] / "docs" / "runbook.md").read_text()
 (TABLE,) = re.findall(r"^## What etcd and kubeadm say\n(.*?)^## ", PAGE, re.MULTILINE | re.DOTALL)
@@ -44,10 +44,10 @@ class Case:
         }
         running = self.cluster.lab.command(*(values.get(word, word) for word in command.split()), "--json")
         if "URL" in command:
-            self.member.start(self.handover().answer)
+            self.member.start(self.member_env().answer)
         return running.wait()
 
-    def handover(self, *form: str) -> Ended:
+    def member_env(self, *form: str) -> Ended:
         env = ("env", self.cluster.name, self.member.name, *(form or ("--json",)))
         return eventually(lambda: end if (end := self.cluster.lab.run(*env)).code == 0 else None, "the handover")
 
@@ -152,7 +152,7 @@ def test_the_member_starts_with_the_right_values(lab, form):
     case = waits_for_its_start(lab.cluster())
     new = case.member
     if form.endswith("flags"):
-        flags = case.handover("-o", "flags").stdout.split()
+        flags = case.member_env("-o", "flags").stdout.split()
         urls = (f"--listen-client-urls={new.client_url}", f"--advertise-client-urls={new.advertised}")
         command = [
             str(new.binary),
@@ -164,7 +164,7 @@ def test_the_member_starts_with_the_right_values(lab, form):
         new.folder.mkdir()
         new.process = Child(command, new.folder / "etcd.log")
     else:
-        new.start(case.handover().answer)
+        new.start(case.member_env().answer)
     end = lab.run("watch", case.cluster.name, new.name, "--json")
     assert (end.code, end.answer["outcome"]) == (0, "promoted"), end
 

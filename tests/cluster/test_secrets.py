@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from support.parts.auth import PASSWORD, credentials, lock
+from support.harness.auth import PASSWORD, credentials, lock
 
 
 def test_a_user_who_may_not_change_the_cluster(lab, tmp_path):

@@ -7,8 +7,8 @@ import shutil
 
 import pytest
 
-from support.parts.lab import eventually
-from support.parts.relay import Fault
+from support.harness.lab import eventually
+from support.harness.relay import Fault
 
 
 def hang(cluster, new):
@@ -56,7 +56,7 @@ def test_a_learner_that_does_not_live_is_never_promoted(lab, trouble):
         new.kill()
     if trouble == "wiped":
         shutil.rmtree(new.folder / "data")
-        new.start(join.handover())
+        new.start(join.member_env())
     assert lab.run("resume", cluster.name, new.name).code == 0
     silent_for(lab, workflow_id, 4)
     assert not cluster.sent("MemberPromote")

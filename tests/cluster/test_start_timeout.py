@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import shutil
 
-from support.parts.lab import eventually
+from support.harness.lab import eventually
 
 
 def test_a_member_that_never_starts(lab):
@@ -14,7 +14,7 @@ def test_a_member_that_never_starts(lab):
     join = cluster.join(cluster.new_member())
     workflow_id = cluster.workflow_id(join.new)
     evidence = f"{join.new.peer_url}: connection refused, and the leader gets no answer from it"
-    eventually(lambda: evidence in lab.waits_for(workflow_id), "the reason in the waiting text")
+    eventually(lambda: evidence in lab.waiting_for(workflow_id), "the reason in the waiting text")
     end = join.wait()
     assert (end.code, end.answer["outcome"]) == (1, "rolled-back"), end
     assert "did not start within start_timeout (8s)" in end.answer["reason"]
@@ -25,7 +25,7 @@ def test_a_member_that_was_started_too_early(lab):
     """It is a cluster of its own. `watch` names the way out, and ends, since only a person can help."""
     cluster = lab.cluster()
     join = cluster.join(cluster.new_member())
-    values = join.handover()
+    values = join.member_env()
     alone = {"ETCD_INITIAL_CLUSTER": f"{join.new.name}={join.new.peer_url}", "ETCD_INITIAL_CLUSTER_STATE": "new"}
     join.new.start({**values, **alone})
     watch = lab.run("watch", cluster.name, join.new.name)

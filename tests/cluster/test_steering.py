@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from asked_midway import added, before_promote, cancelled_as_it_arrives, in_preflight, queued, syncing
 
-from support.parts.lab import ends, eventually
+from support.harness.lab import ends, eventually
 
 
 @pytest.mark.parametrize("by", ["the command", "Temporal"])

@@ -7,9 +7,9 @@ from contextlib import closing
 import pytest
 
 from memberflow.etcd.stubs import rpc_pb2
-from support.parts import etcd_versions
-from support.parts.auth import PASSWORD, credentials, lock
-from support.parts.lab import eventually, follower
+from support.harness import etcd_versions
+from support.harness.auth import PASSWORD, credentials, lock
+from support.harness.lab import eventually, follower
 from tools.versions import courses
 from tools.versions.courses import Mix
 
@@ -71,7 +71,7 @@ def test_a_learner_that_is_called_a_voter_before_its_start(lab, etcd_3_5):
     cluster = lab.cluster(binary=etcd_3_5)
     before = cluster.roles()
     join = cluster.join(cluster.new_member())
-    join.handover()
+    join.member_env()
     update(cluster, cluster.id_of(join.new), "http://127.0.0.1:9")
     lab.cancel(cluster.workflow_id(join.new))
     end = join.wait()

@@ -7,8 +7,8 @@ import signal
 from support.checks.afterwards import Before
 from support.faults.deaths import kill_and_restart
 from support.faults.troubles import behind_throttle, snapshot_is_seen
-from support.parts.lab import eventually, once
-from support.parts.relay import Fault
+from support.harness.lab import eventually, once
+from support.harness.relay import Fault
 
 # Seconds within which a change goes on after its worker was killed and started again, on a slow machine too.
 GOES_ON_WITHIN = 90
@@ -27,7 +27,7 @@ def test_killed_in_the_first_look_with_no_other_at_hand(lab):
         return [a["activityType"]["name"] for a in pending if a.get("attempt", 1) > 1]
 
     try:
-        assert eventually(given_up, "the first attempt to be given up", 60) == ["check_change"]
+        assert eventually(given_up, "the first attempt to be given up", 60) == ["run_preflight"]
         eventually(lambda: "no worker" in join.command.said(), "the command to say so")
     finally:
         lab.worker.start()

@@ -6,10 +6,10 @@ import re
 
 import pytest
 
-from support.parts.clocks import shifted
-from support.parts.lab import Ended, eventually
-from support.parts.relay import Fault
-from support.parts.worker_process import WorkerProcess
+from support.harness.clocks import shifted
+from support.harness.lab import Ended, eventually
+from support.harness.relay import Fault
+from support.harness.worker_process import WorkerProcess
 
 
 @pytest.fixture

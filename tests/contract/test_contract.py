@@ -8,25 +8,25 @@ from worlds import DEADLINE, add, add_started
 from memberflow.membership.errors import ClusterUnreachable, WrongCluster
 from memberflow.membership.etcd_errors import EtcdError, Kind
 from support.checks.etcd_errors import fails_as
-from support.parts.lab import eventually
+from support.harness.lab import eventually
 
 
 def test_a_look_at_a_healthy_cluster(world):
     """Everybody is seen, and through everybody one can read."""
-    status = world.etcd.look()
+    status = world.etcd.check_status()
     ids = {m.id for m in status.members}
     assert len(ids) == 3
     assert ids == set(status.statuses) == set(status.readers) == set(status.progress)
     assert status.leader in ids
     assert all(s.leader == status.leader and not s.is_learner for s in status.statuses.values())
-    assert (status.dissent, status.silent, status.alarms) == ((), {}, ())
+    assert (status.list_conflicts, status.unresponsive, status.alarms) == ((), {}, ())
     assert status.members == world.etcd.members()
 
 
 def test_a_member_to_be_avoided_is_not_asked(world):
     """Its row is there, its own word is not."""
-    avoided = next(m for m in world.etcd.look().members if m.id != world.etcd.look().leader)
-    status = world.etcd.look(avoid=[avoided.id])
+    avoided = next(m for m in world.etcd.check_status().members if m.id != world.etcd.check_status().leader)
+    status = world.etcd.check_status(avoid=[avoided.id])
     assert avoided.id in {m.id for m in status.members}
     assert avoided.id not in status.statuses
     assert avoided.id not in status.readers
@@ -34,41 +34,41 @@ def test_a_member_to_be_avoided_is_not_asked(world):
 
 def test_healthy_members_reach_each_other(world):
     """Each says whom it dials and lists, and the leader has lost no snapshot."""
-    status = world.etcd.look()
-    linked = world.etcd.with_links(status)
-    assert (linked.unlinked, linked.without_metrics) == ((), ())
+    status = world.etcd.check_status()
+    linked = world.etcd.with_peer_connectivity(status)
+    assert (linked.disconnected, linked.without_metrics) == ((), ())
     first = status.members[0]
-    assert world.etcd.listed_at(first.peer_urls) == {member.id for member in status.members}
-    assert world.etcd.unsent_snapshots(first.id) == 0
+    assert world.etcd.peer_member_ids(first.peer_urls) == {member.id for member in status.members}
+    assert world.etcd.failed_snapshot_sends(first.id) == 0
 
 
 def test_a_look_at_another_cluster_than_the_expected_one_fails(world):
     """It is no evidence of anything; with the right ID the same look succeeds."""
-    cluster_id = world.etcd.look().cluster_id
+    cluster_id = world.etcd.check_status().cluster_id
     with pytest.raises(WrongCluster, match=f"for cluster {cluster_id}, not for cluster abc"):
-        world.etcd.expecting("abc").look()
-    assert world.etcd.expecting(cluster_id).look().cluster_id == cluster_id
+        world.etcd.expecting("abc").check_status()
+    assert world.etcd.expecting(cluster_id).check_status().cluster_id == cluster_id
 
 
 def test_a_leader_to_be_avoided_still_commits_and_hands_over(world):
     """It is not looked at; what must be sent to it still gets there."""
-    before = world.etcd.look()
-    status = world.etcd.look(avoid=[before.leader, *before.endpoints_of(before.leader)])
+    before = world.etcd.check_status()
+    status = world.etcd.check_status(avoid=[before.leader, *before.endpoints_of(before.leader)])
     assert status.leader == before.leader
     assert status.leader not in status.statuses
     world.etcd.commit()
     heir = next(m for m in status.voters if m.id != status.leader)
     world.etcd.move_leader(heir.id, DEADLINE)
-    eventually(lambda: world.etcd.look().leader == heir.id, "the heir to lead")
+    eventually(lambda: world.etcd.check_status().leader == heir.id, "the heir to lead")
 
 
 def test_an_added_learner_is_in_the_list_and_has_not_started(world):
     """Without a name, without a client URL, without a word of its own."""
     member = add(world)
-    status = world.etcd.look()
+    status = world.etcd.check_status()
     assert member == status.member(member.id)
     assert (member.is_learner, member.name, member.client_urls) == (True, "", ())
-    assert member.id in status.silent
+    assert member.id in status.unresponsive
     assert member.id not in status.readers
     assert status.progress[member.id].match == 0
 
@@ -100,7 +100,7 @@ def test_a_synced_learner_becomes_a_voter_once(world):
     world.etcd.promote(member.id, DEADLINE)
 
     def all_agree():
-        status = world.etcd.look()
+        status = world.etcd.check_status()
         own = status.statuses.get(member.id)
         return own and not own.is_learner and not status.member(member.id).is_learner and member.id in status.readers
 
@@ -148,8 +148,8 @@ def test_hosts_have_ip_addresses(world):
 def test_a_learners_peer_port_names_its_cluster(world):
     """Without any credential. Without TLS it has no certificate."""
     member = add_started(world)
-    assert world.etcd.peer_cluster(member.peer_urls) == world.etcd.look().cluster_id
-    assert world.etcd.issuer_at(member.peer_urls) == ""
+    assert world.etcd.peer_cluster_id(member.peer_urls) == world.etcd.check_status().cluster_id
+    assert world.etcd.peer_issuer(member.peer_urls) == ""
 
 
 @pytest.mark.parametrize("end", ["kill", "freeze"])
@@ -157,40 +157,40 @@ def test_a_member_that_does_not_live_is_silent_on_both_ports(world, end):
     """And its log stays where it was, however many entries come."""
     member = add_started(world)
     getattr(world, end)(member.id)
-    status = world.etcd.look()
-    assert member.id in status.silent
+    status = world.etcd.check_status()
+    assert member.id in status.unresponsive
     with fails_as(Kind.Unreachable):
-        world.etcd.peer_cluster(member.peer_urls)
+        world.etcd.peer_cluster_id(member.peer_urls)
     world.etcd.commit()
-    assert world.etcd.look().progress[member.id].match == status.progress[member.id].match
+    assert world.etcd.check_status().progress[member.id].match == status.progress[member.id].match
 
 
 def test_a_commit_is_one_more_raft_entry(world):
     """What was proposed before it is decided by then."""
-    before = world.etcd.look()
+    before = world.etcd.check_status()
     world.etcd.commit()
-    after = world.etcd.look()
+    after = world.etcd.check_status()
     assert after.statuses[after.leader].raft_index > before.statuses[before.leader].raft_index
 
 
 def test_a_voter_that_only_the_leader_reaches_lives(world):
     """Hidden from this worker it acknowledges entries. Frozen it does not, although raft still replicates to it."""
-    leader = world.etcd.look().leader
-    hidden = next(m.id for m in world.etcd.look().voters if m.id != leader)
+    leader = world.etcd.check_status().leader
+    hidden = next(m.id for m in world.etcd.check_status().voters if m.id != leader)
     world.hide(hidden)
-    status = world.etcd.look()
-    assert (hidden in status.silent, status.unreached, status.down_voters) == (True, (hidden,), ())
+    status = world.etcd.check_status()
+    assert (hidden in status.unresponsive, status.up_via_leader, status.down_voters) == (True, (hidden,), ())
     world.freeze(hidden)
-    status = world.etcd.look()
-    assert (status.unreached, status.unclear, [m.id for m in status.down_voters]) == ((), (), [hidden])
+    status = world.etcd.check_status()
+    assert (status.up_via_leader, status.unknown_voters, [m.id for m in status.down_voters]) == ((), (), [hidden])
 
 
 def test_no_add_while_one_of_three_is_down(world):
     """Not even of a learner."""
-    status = world.etcd.look()
+    status = world.etcd.check_status()
     down = next(m.id for m in status.voters if m.id != status.leader)
     world.kill(down)
-    eventually(lambda: down in world.etcd.look().silent, "its silence")
+    eventually(lambda: down in world.etcd.check_status().silent, "its silence")
     with fails_as(Kind.Unhealthy):
         eventually(lambda: _refused_add(world), "etcd to notice that a member is down")
 
@@ -214,14 +214,14 @@ def test_a_dead_learner_can_be_promoted_by_etcd(world):
 def test_without_quorum_nothing_can_be_read_and_a_change_hangs(world):
     """And what was proposed may be applied when quorum returns."""
     member = add_started(world)
-    status = world.etcd.look()
+    status = world.etcd.check_status()
     followers = [m.id for m in status.voters if m.id != status.leader]
     for follower in followers:
         world.kill(follower)
     with pytest.raises(EtcdError, check=lambda e: e.applied == "maybe" or e.kind is Kind.NoLeader):
         world.etcd.promote(member.id, 1.0)
     with pytest.raises(ClusterUnreachable):
-        world.etcd.look()
+        world.etcd.check_status()
     for follower in followers:
         world.revive(follower)
     after = eventually(lambda: _looked(world), "quorum")
@@ -230,6 +230,6 @@ def test_without_quorum_nothing_can_be_read_and_a_change_hangs(world):
 
 def _looked(world):
     try:
-        return world.etcd.look()
+        return world.etcd.check_status()
     except ClusterUnreachable:
         return None

@@ -8,17 +8,17 @@ from contextlib import nullcontext
 import pytest
 from worlds import DEADLINE, add, add_started
 
-from memberflow.membership.doubt import MOMENT, is_heard
 from memberflow.membership.errors import ClusterUnreachable
 from memberflow.membership.etcd_errors import EtcdError, Kind
+from memberflow.membership.in_doubt import DRAIN_PERIOD, is_responsive
 from memberflow.membership.model import Alarm
 from support.checks.etcd_errors import fails_as
-from support.parts.lab import eventually
+from support.harness.lab import eventually
 
 
 def follower(world):
     """A voter that doesn't lead."""
-    status = world.etcd.look()
+    status = world.etcd.check_status()
     return next(m for m in status.voters if m.id != status.leader)
 
 
@@ -32,7 +32,7 @@ def dead_follower(world):
 
 def _refuses_adds(world):
     try:
-        world.etcd.look()
+        world.etcd.check_status()
         world.etcd.remove(add(world).id, DEADLINE)
     except EtcdError as error:
         if error.kind in (Kind.Unhealthy, Kind.MemberExist):  # within a second, the same URL makes the same ID
@@ -44,7 +44,7 @@ def _refuses_adds(world):
 def agreed(world):
     """A look in which everybody follows one leader; None while they don't."""
     try:
-        status = world.etcd.look()
+        status = world.etcd.check_status()
     except ClusterUnreachable:
         return None
     return status if status.leader and len(status.live_voters) == len(status.voters) else None
@@ -55,7 +55,7 @@ def agreed(world):
 
 def test_a_frozen_receiver_keeps_its_call(world):
     """Neither its caller's time-out nor an entry that commits at the next leader ends the call: its thaw does."""
-    receiver, target = world.etcd.look().leader, follower(world)
+    receiver, target = world.etcd.check_status().leader, follower(world)
     world.keep_call("MemberRemove")
     world.freeze(receiver)
     with fails_as(Kind.DeadlineExceeded):
@@ -69,7 +69,7 @@ def test_a_frozen_receiver_keeps_its_call(world):
     eventually(lambda: heard_since(world, receiver, since), "the receiver to be heard")
     world.etcd.commit()
     came = target.id not in {m.id for m in world.etcd.members()}
-    world.etcd.look()
+    world.etcd.check_status()
     with fails_as(Kind.MemberNotFound) if came else nullcontext():
         world.etcd.remove(target.id, DEADLINE)
     eventually(lambda: leads_now(world) not in ("", target.id), "a leader that stays")  # the target may have led
@@ -79,7 +79,7 @@ def test_a_frozen_receiver_keeps_its_call(world):
 def leads_now(world):
     """The leader's ID, empty while there is none."""
     try:
-        return world.etcd.look().leader
+        return world.etcd.check_status().leader
     except ClusterUnreachable:
         return ""
 
@@ -87,16 +87,16 @@ def leads_now(world):
 def heard_since(world, member_id, since):
     """Whether the member has answered and followed the leader for as long as a call needs to be settled."""
     status = agreed_by(world, member_id)
-    return status is not None and time.monotonic() - since >= MOMENT
+    return status is not None and time.monotonic() - since >= DRAIN_PERIOD
 
 
 def agreed_by(world, member_id):
     """A look in which this member follows a leader, or None."""
     try:
-        status = world.etcd.look()
+        status = world.etcd.check_status()
     except ClusterUnreachable:
         return None
-    return status if is_heard(member_id, status) else None
+    return status if is_responsive(member_id, status) else None
 
 
 # ---- leadership ----
@@ -114,7 +114,7 @@ def led_anew(world, before):
 
 def test_leadership_moves_to_a_voter(world):
     """To the one that was named, in a later term; the members stay."""
-    before, heir = world.etcd.look(), follower(world)
+    before, heir = world.etcd.check_status(), follower(world)
     world.etcd.move_leader(heir.id, DEADLINE)
     after = led_anew(world, before)
     assert after.leader == heir.id
@@ -124,25 +124,25 @@ def test_leadership_moves_to_a_voter(world):
 def test_leadership_never_moves_to_a_learner(world):
     """However well it has caught up."""
     member = add_started(world)
-    leader = world.etcd.look().leader
+    leader = world.etcd.check_status().leader
     with fails_as(Kind.BadLeaderTransferee):
         world.etcd.move_leader(member.id, DEADLINE)
-    assert leader == world.etcd.look().leader
+    assert leader == world.etcd.check_status().leader
 
 
 def test_leadership_never_moves_to_nobody(world):
     """An ID that no member has."""
-    leader = world.etcd.look().leader
+    leader = world.etcd.check_status().leader
     with fails_as(Kind.BadLeaderTransferee):
         world.etcd.move_leader("abc", DEADLINE)
-    assert leader == world.etcd.look().leader
+    assert leader == world.etcd.check_status().leader
 
 
 def test_leadership_that_is_there_already_stays(world):
     """Moving it to its holder is no error, and no election."""
-    before = world.etcd.look()
+    before = world.etcd.check_status()
     world.etcd.move_leader(before.leader, DEADLINE)
-    after = world.etcd.look()
+    after = world.etcd.check_status()
     assert (before.leader, before.term) == (after.leader, after.term)
 
 
@@ -157,7 +157,7 @@ def test_leadership_that_a_dead_voter_should_take(world):
 
 def _looked(world):
     try:
-        return world.etcd.look()
+        return world.etcd.check_status()
     except ClusterUnreachable:
         return None
 
@@ -170,11 +170,11 @@ def test_an_alarm_outlives_its_member(world):
     member = add_started(world)
     world.fill(member.id)
     world.etcd.remove(member.id, DEADLINE)
-    status = world.etcd.look()
+    status = world.etcd.check_status()
     assert status.alarms == (Alarm(member.id, "NOSPACE"),)
     for _ in range(2):
         world.etcd.disarm(member.id, DEADLINE)
-        assert world.etcd.look().alarms == ()
+        assert world.etcd.check_status().alarms == ()
 
 
 def test_a_voter_leaves(world):
@@ -184,14 +184,14 @@ def test_a_voter_leaves(world):
     assert member.id not in {m.id for m in world.etcd.members()}
     status = eventually(lambda: agreed(world), "agreement")
     assert len(status.voters) == 2
-    assert status.dissent == ()
+    assert status.list_conflicts == ()
     with fails_as(Kind.MemberNotFound):
         world.etcd.remove(member.id, DEADLINE)
 
 
 def test_the_leader_leaves(world):
     """It may take the answer with it; another one leads then."""
-    status = world.etcd.look()
+    status = world.etcd.check_status()
     try:
         world.etcd.remove(status.leader, DEADLINE)
     except EtcdError as error:
@@ -206,7 +206,7 @@ def test_the_leader_leaves(world):
 def test_a_healthy_voter_beside_a_dead_one_must_stay(world):
     """Neither a follower nor the leader may go then; the dead one may."""
     dead = dead_follower(world)
-    status = world.etcd.look()
+    status = world.etcd.check_status()
     for member in status.voters:
         if member.id != dead.id:
             with fails_as(Kind.Unhealthy):
@@ -229,13 +229,13 @@ def test_two_voters_become_one(world):
     """While both live."""
     member = follower(world)
     world.etcd.remove(member.id, DEADLINE)
-    assert [m.id for m in world.etcd.members()] == [world.etcd.look().leader]
+    assert [m.id for m in world.etcd.members()] == [world.etcd.check_status().leader]
 
 
 @pytest.mark.voters(1)
 def test_the_last_voter_must_stay(world):
     """Nor is a learner another voter."""
-    [member] = world.etcd.look().voters
+    [member] = world.etcd.check_status().voters
     with fails_as(Kind.MemberNotEnoughStarted):
         world.etcd.remove(member.id, DEADLINE)
     add_started(world)

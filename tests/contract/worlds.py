@@ -5,11 +5,11 @@ from __future__ import annotations
 from memberflow.etcd.client import EtcdClient
 from memberflow.membership.etcd import Access, Etcd
 from memberflow.membership.etcd_errors import EtcdError, Kind
-from memberflow.membership.model import ClusterStatus, Member, handover
-from support.memory.cluster import MemoryCluster
-from support.memory.etcd import MemoryEtcd
-from support.parts.lab import Cluster, eventually
-from support.parts.relay import Fault
+from memberflow.membership.model import ClusterStatus, Member, build_member_env
+from support.fake_etcd.cluster import MemoryCluster
+from support.fake_etcd.etcd import MemoryEtcd
+from support.harness.lab import Cluster, eventually
+from support.harness.relay import Fault
 
 DEADLINE = 5.0
 
@@ -58,14 +58,14 @@ class RealWorld:
         self._cluster = cluster
         self.etcd: Etcd = EtcdClient(Access(tuple(cluster.endpoints())))
         by_url = {m.peer_url: m for m in cluster.members}
-        self._by_id = {m.id: by_url[m.peer_urls[0]] for m in self.etcd.look().members}
+        self._by_id = {m.id: by_url[m.peer_urls[0]] for m in self.etcd.check_status().members}
 
     def new_url(self) -> str:
         return self._cluster.new_member().peer_url
 
     def start(self, member: Member) -> None:
         process = self._by_id[member.id] = self._cluster.members[-1]
-        process.start(handover(self.etcd.members(), member.id, process.name).env())
+        process.start(build_member_env(self.etcd.members(), member.id, process.name).env())
 
     def kill(self, member_id: str) -> None:
         self._by_id[member_id].kill()
@@ -99,7 +99,7 @@ def synced(world: World, member: Member) -> ClusterStatus:
     """The look in which the learner has caught up and answers."""
 
     def find():
-        status = world.etcd.look()
+        status = world.etcd.check_status()
         own, leader = status.progress.get(member.id), status.progress.get(status.leader)
         return status if member.id in status.statuses and own and own.match == leader.match else None
 

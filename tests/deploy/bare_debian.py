@@ -11,8 +11,8 @@ from pathlib import Path
 
 from provisioning import ROOT, run
 
-from support.parts.command import Ended
-from support.parts.etcd_tools import unavailable
+from support.harness.command import Ended
+from support.harness.etcd_tools import unavailable
 
 MIRROR = "http://deb.debian.org/debian"
 #: Debian 12 and 13.

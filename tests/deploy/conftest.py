@@ -11,8 +11,8 @@ from provisioning import ROOT, Host, Tools, run, uv
 
 from memberflow.local.processes import free_port
 from memberflow.settings import quiet_runtime
-from support.parts.dev_server import DevServer
-from support.parts.etcd_tools import unavailable
+from support.harness.dev_server import DevServer
+from support.harness.etcd_tools import unavailable
 
 
 @pytest.fixture(scope="session")

@@ -18,9 +18,9 @@ from threading import Thread
 
 from memberflow.local.etcd_cluster import LocalMember
 from memberflow.local.processes import clean_environment
-from support.parts.command import Ended
-from support.parts.lab import Lab
-from support.parts.relayed_cluster import Cluster
+from support.harness.command import Ended
+from support.harness.lab import Lab
+from support.harness.relayed_cluster import Cluster
 
 ROOT = Path(__file__).parents[2]
 EXAMPLES = ROOT / "deploy" / "provisioning"

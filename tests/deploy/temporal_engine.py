@@ -19,8 +19,8 @@ from provisioning import ROOT, run
 
 from memberflow.local.processes import Child, clean_environment
 from memberflow.settings import cache_dir
-from support.parts.command import eventually
-from support.parts.etcd_tools import unavailable
+from support.harness.command import eventually
+from support.harness.etcd_tools import unavailable
 
 SECTION = (ROOT / "docs" / "deploy.md").read_text().partition("\n## Temporal on PostgreSQL\n")[2].partition("\n## ")[0]
 ROLE, DOWNLOAD, DATABASES, SERVER, BALANCER, NAMESPACE = re.findall(

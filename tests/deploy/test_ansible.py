@@ -12,8 +12,8 @@ import pytest
 import yaml
 from provisioning import EXAMPLES, PAGE, ROOT, page_line, run
 
-from support.parts.etcd_tools import unavailable
-from support.parts.lab import follower
+from support.harness.etcd_tools import unavailable
+from support.harness.lab import follower
 
 pytestmark = pytest.mark.timeout(900)  # each play starts twenty programs
 ANSIBLE = EXAMPLES / "ansible"

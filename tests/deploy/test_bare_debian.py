@@ -9,7 +9,7 @@ import pytest
 from bare_debian import PROXY, SUITES, copy_repository
 from provisioning import README, release_notes, served
 
-from support.parts.secure_cluster import SecureCluster
+from support.harness.secure_cluster import SecureCluster
 
 MINUTES = 10 * 60
 [FOR_MAKE] = re.findall(r"`apt-get install ([^`]+)`", README)

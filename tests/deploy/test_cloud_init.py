@@ -15,7 +15,7 @@ import pytest
 import yaml
 from provisioning import EXAMPLES, run
 
-from support.parts.etcd_tools import unavailable
+from support.harness.etcd_tools import unavailable
 
 USER_DATA = EXAMPLES / "cloud-init" / "user-data.yaml"
 CONFIG = yaml.safe_load(USER_DATA.read_text())
@@ -84,7 +84,7 @@ class Boot:
         self.values = {"CLUSTER": cluster.name, "NAME": member.name, "PEER_URL": member.peer_url}
 
     @property
-    def handover(self):
+    def member_env(self):
         return self.root / "etc/etcd/join.env"
 
     def run(self):
@@ -98,7 +98,7 @@ class Boot:
             words = [self._here(word) for word in shlex.split(expanded)]
             if words[0] == "/bin/systemctl":
                 assert words[1:] == ["enable", "--now", "--no-block", "etcd.service"]
-                self.host.start_member(self.member, self.handover)
+                self.host.start_member(self.member, self.member_env)
                 continue
             ended = self.host.run(*words, **self.values)
             if ended.code:

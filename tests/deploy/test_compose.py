@@ -17,8 +17,8 @@ import yaml
 from provisioning import ROOT, run
 
 from memberflow.local.processes import Child, clean_environment
-from support.parts.command import eventually
-from support.parts.etcd_tools import unavailable
+from support.harness.command import eventually
+from support.harness.etcd_tools import unavailable
 
 DEPLOY = ROOT / "deploy"
 SERVICES = yaml.safe_load((DEPLOY / "compose.yaml").read_text())["services"]
@@ -99,7 +99,7 @@ def test_the_lines_of_the_page_make_a_voter(services, tmp_path):
     told = [
         shlex.split(re.sub(r"; do .*| >.*", "", line.removeprefix("-T ").removeprefix("worker "))) for line in lines
     ]
-    doctor, join, handover, watch = told
+    doctor, join, member_env, watch = told
 
     def ask(words):
         return run(*services.among(words), env=services.env("worker"))
@@ -107,7 +107,7 @@ def test_the_lines_of_the_page_make_a_voter(services, tmp_path):
     eventually(lambda: ask(doctor).code == 0, "doctor to be content", 60)
     joined = ask(join)
     assert joined.code == 0, joined
-    values = dict(line.split("=", 1) for line in ask(handover).stdout.splitlines())
+    values = dict(line.split("=", 1) for line in ask(member_env).stdout.splitlines())
     services.start("etcd4", **values)
     watched = ask(watch)
     assert (watched.code, "votes in" in watched.stdout) == (0, True), watched

@@ -11,7 +11,7 @@ import pytest
 from bare_debian import PROXY
 from provisioning import ROOT, run
 
-from support.parts.etcd_tools import unavailable
+from support.harness.etcd_tools import unavailable
 
 MINUTES = 10 * 60
 BUILD = next(line for line in (ROOT / "docs" / "deploy.md").read_text().split("`") if line.startswith("docker build"))

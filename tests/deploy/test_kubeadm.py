@@ -19,9 +19,9 @@ from provisioning import ROOT, Host, run
 
 from memberflow.local.processes import Child
 from memberflow.settings import cache_dir
-from support.parts.command import eventually
-from support.parts.etcd_tools import GO_MODULES
-from support.parts.lab import Lab
+from support.harness.command import eventually
+from support.harness.etcd_tools import GO_MODULES
+from support.harness.lab import Lab
 
 # The first run builds kubeadm: ten minutes of one core.
 BUILD_SECONDS = 10 * 60

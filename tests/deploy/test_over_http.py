@@ -7,7 +7,7 @@ import re
 
 from provisioning import ROOT
 
-from support.parts.command import eventually
+from support.harness.command import eventually
 
 PAGE = (ROOT / "docs" / "reference.md").read_text()
 # Each answer on a line of its own.
@@ -22,7 +22,7 @@ def test_the_lines_of_the_reference_make_a_voter(host, lab):
     for told, real in {"prod": cluster.name, "etcd-4": new.name, "https://10.0.0.14:2380": new.peer_url}.items():
         block = block.replace(told, real)
     address, start = block.split("\n", 1)
-    start, handover, end = start.split("\n# ")
+    start, member_env, end = start.split("\n# ")
 
     def shell(lines):
         return host.run("sh", "-ec", f"{LINES}{address}\n{lines}", cwd=host.folder)
@@ -33,7 +33,7 @@ def test_the_lines_of_the_reference_make_a_voter(host, lab):
         return [json.loads(line) for line in ran.stdout.splitlines()]
 
     assert ask(start)[0]["runId"] == ask(start)[0]["runId"], "the second one attaches"
-    eventually(lambda: shell(f"# {handover}").code == 0, "the values for the first start")
+    eventually(lambda: shell(f"# {member_env}").code == 0, "the values for the first start")
     host.start_member(new, host.folder / "join.env")
     eventually(lambda: new.name in host.voters(cluster), "the new member to vote")
     is_over = "WORKFLOW_EXECUTION_STATUS_COMPLETED"

@@ -13,8 +13,8 @@ from provisioning import ROOT, run
 
 from memberflow.local.processes import free_port
 from memberflow.messages.ids import change_id
-from support.parts.lab import eventually
-from support.parts.worker_process import WorkerProcess
+from support.harness.lab import eventually
+from support.harness.worker_process import WorkerProcess
 
 PLUGINS = ROOT / "deploy" / "plugins"
 
@@ -44,12 +44,12 @@ class Plugged:
 
     def join(self, cluster, new, folder, *args):
         """Lets the member join, and returns how the command ended."""
-        handover = folder / "join.env"
+        member_env = folder / "join.env"
         join = self.start(
-            *("join", cluster.name, new.name, "--peer-url", new.peer_url, "--env-file", str(handover), *args)
+            *("join", cluster.name, new.name, "--peer-url", new.peer_url, "--env-file", str(member_env), *args)
         )
-        eventually(handover.exists, "the handover")
-        new.start(dict(line.split("=", 1) for line in handover.read_text().splitlines()))
+        eventually(member_env.exists, "the handover")
+        new.start(dict(line.split("=", 1) for line in member_env.read_text().splitlines()))
         return join.wait(90)
 
 

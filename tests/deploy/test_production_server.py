@@ -10,13 +10,13 @@ import asyncio
 from pathlib import Path
 
 import pytest
+from promises.test_promises import *  # noqa: F403
 from temporal_engine import BUILD_SECONDS, Engine
 
-from memberflow.client.connect import connect, polled_lately
-from memberflow.client.errors import OUT_OF_REACH
+from memberflow.client.connect import connect, recent_pollers
+from memberflow.client.errors import UNAVAILABLE
 from memberflow.settings import Settings
-from promises.test_promises import *  # noqa: F403
-from support.parts.lab import Lab, dead_follower, eventually
+from support.harness.lab import Lab, dead_follower, eventually
 
 pytestmark = pytest.mark.timeout(BUILD_SECONDS)
 
@@ -76,7 +76,7 @@ def test_a_command_says_that_the_database_is_away(lab, engine):
     with engine.without_database():
         asked = [lab.command(*join, *more) for more in (("--dry-run",), ("--no-wait",))]
         ends = [command.wait() for command in asked]
-    eventually(lambda: lab.run("doctor").code != OUT_OF_REACH, "Temporal to recover")
+    eventually(lambda: lab.run("doctor").code != UNAVAILABLE, "Temporal to recover")
     for end in ends:
         doing, what, hint = end.stderr.splitlines()
         begun = "The request may have arrived" if doing.startswith("starting") else "This command has begun nothing"
@@ -89,5 +89,5 @@ async def test_questions_are_asked_again_while_a_server_dies(engine):
     client = await connect(Settings("", Path(), {"target_host": engine.address, "namespace": "default"}))
     queues = [f"queue-{number}" for number in range(8)]
     engine.kill()
-    assert await asyncio.gather(*(polled_lately(client, queue) for queue in queues)) == [{}] * len(queues)
+    assert await asyncio.gather(*(recent_pollers(client, queue) for queue in queues)) == [{}] * len(queues)
     engine.start_process()

@@ -11,7 +11,7 @@ import yaml
 from provisioning import ROOT, run
 
 from memberflow.local.processes import clean_environment
-from support.parts.etcd_tools import unavailable
+from support.harness.etcd_tools import unavailable
 
 FOLDER = ROOT / "deploy" / "prometheus"
 RULES = yaml.safe_load((FOLDER / "memberflow.rules.yaml").read_text())["groups"][0]["rules"]

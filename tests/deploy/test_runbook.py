@@ -9,7 +9,7 @@ from threading import Thread
 import pytest
 from provisioning import ROOT
 
-from support.parts.etcd_tools import tool
+from support.harness.etcd_tools import tool
 
 MINUTES = 10 * 60
 BLOCKS = re.findall(r"^```sh\n(.*?)^```", (ROOT / "docs" / "runbook.md").read_text(), re.MULTILINE | re.DOTALL)

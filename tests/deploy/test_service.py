@@ -12,7 +12,7 @@ from bare_debian import copy_repository
 from provisioning import ROOT, page_line
 
 from memberflow.local.processes import free_port
-from support.parts.secure_cluster import SecureCluster
+from support.harness.secure_cluster import SecureCluster
 
 MINUTES = 10 * 60
 GUIDE = (ROOT / "docs" / "deploy.md").read_text()

@@ -8,7 +8,7 @@ import shutil
 
 from provisioning import EXAMPLES
 
-from support.parts.etcd_tools import unavailable
+from support.harness.etcd_tools import unavailable
 
 TERRAFORM = EXAMPLES / "terraform"
 BINARY = shutil.which("tofu") or shutil.which("terraform")

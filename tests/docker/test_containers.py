@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from memberflow.etcd.connection import etcd3
-from support.parts.etcd_tools import unavailable
-from support.parts.lab import eventually
+from support.harness.etcd_tools import unavailable
+from support.harness.lab import eventually
 
 
 def test_a_member_that_dies_in_its_snapshot(containers):

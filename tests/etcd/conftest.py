@@ -6,8 +6,8 @@ import pytest
 import trustme
 from reach import client, looked, turn_on_auth
 
-from support.parts.lab import eventually
-from support.parts.member import Member
+from support.harness.lab import eventually
+from support.harness.member import Member
 
 
 @pytest.fixture

@@ -24,7 +24,7 @@ def client(*endpoints, **more):
 
 def looked(etcd):
     try:
-        return etcd.look()
+        return etcd.check_status()
     except ClusterUnreachable:
         return None
 

@@ -5,16 +5,16 @@ from __future__ import annotations
 import pytest
 from reach import client, looked
 
-from activities.waits import Absence
+from activities.waits import StartupDiagnosis
 from memberflow.etcd.stubs import rpc_pb2
 from memberflow.local.etcd_cluster import LocalMember
 from memberflow.membership.allow import Allow
 from memberflow.membership.errors import ClusterUnreachable
-from memberflow.membership.judge_join import judge_sync
-from memberflow.membership.model import handover
+from memberflow.membership.join_rules import evaluate_sync
+from memberflow.membership.model import build_member_env
 from memberflow.membership.policy import Policy
-from memberflow.membership.verdicts import Facts
-from support.parts.command import eventually
+from memberflow.membership.verdicts import StepContext
+from support.harness.command import eventually
 
 REFUSED = "connection refused, and the leader gets no answer from it: is etcd running there?"
 FOREIGN = "answers at its peer URL, so it was started without its values or with old data"
@@ -47,12 +47,12 @@ def started_with_a_wrong_cluster(new, values):
 def test_a_voter_that_never_started(single, etcd_binary, tmp_path):
     """`etcdctl member add` to a single member takes its quorum. The values that the error names bring it back."""
     with client(single.client_url) as etcd:
-        etcd.look()
+        etcd.check_status()
         new = LocalMember("new", etcd_binary, tmp_path / "new")
         request = rpc_pb2.MemberAddRequest(peerURLs=[new.peer_url], isLearner=False)
         etcd._calls.send(single.client_url, "MemberAdd", request, 5)
         with pytest.raises(ClusterUnreachable, match="was added as a voter, and never started") as lost:
-            etcd.look()
+            etcd.check_status()
         new.start(dict(value.split("=", 1) for value in lost.value.hint.split() if value.startswith("ETCD_")))
         assert len(eventually(lambda: looked(etcd), "the quorum to be back").live_voters) == 2
         new.stop()
@@ -71,16 +71,16 @@ def test_a_mistake(single, etcd_binary, tmp_path, mistake, evidence):
     """The wait's text says what answers at the peer URL, what the leader sees, and what to check."""
     new = LocalMember("new", etcd_binary, tmp_path / "new")
     with client(single.client_url) as etcd:
-        etcd.look()
+        etcd.check_status()
         added = etcd.add_learner((new.peer_url,), 5)
-        status = etcd.look()
-        facts = Facts("prod", status.cluster_id, "new", Policy(), (new.peer_url,), added.id)
-        mistake(new, handover(status.members, added.id, "new").env())
+        status = etcd.check_status()
+        context = StepContext("prod", status.cluster_id, "new", Policy(), (new.peer_url,), added.id)
+        mistake(new, build_member_env(status.members, added.id, "new").env())
 
         def reason():
-            look = etcd.look()
-            wait = judge_sync(look, facts)
-            return evidence in Absence(facts, Allow).explain(etcd, look, 15.0, wait).text
+            look = etcd.check_status()
+            wait = evaluate_sync(look, context)
+            return evidence in StartupDiagnosis(context, Allow).explain(etcd, look, 15.0, wait).message
 
         eventually(reason, f"the evidence: {evidence}")
     new.stop()

@@ -8,16 +8,16 @@ from pathlib import Path
 import pytest
 from reach import Seeming, authenticated, client, expired, lenient, looked, turn_on_auth, turn_on_guest
 
-from memberflow.etcd import calls as called
-from memberflow.etcd.calls import Calls, Token
+from memberflow.etcd import rpc as called
+from memberflow.etcd.rpc import RpcClient, Token
 from memberflow.etcd.stubs import rpc_pb2
 from memberflow.local.etcd_cluster import LocalMember
 from memberflow.membership.errors import ClusterUnreachable, InvalidConfiguration
 from memberflow.membership.etcd import Access
 from memberflow.membership.etcd_errors import Kind
-from memberflow.membership.model import handover
+from memberflow.membership.model import build_member_env
 from support.checks.etcd_errors import fails_as
-from support.parts.lab import eventually
+from support.harness.lab import eventually
 
 INVALID_TOKEN = "etcdserver: invalid auth token"
 WRONG_PASSWORD = "etcdserver: authentication failed, invalid user ID or password"
@@ -26,12 +26,12 @@ WRONG_PASSWORD = "etcdserver: authentication failed, invalid user ID or password
 def test_auth_with_a_token_that_expires(guarded, tmp_path):
     """It is renewed, and the read that found it expired is repeated; the change after it is sent once."""
     with client(guarded.client_url, username="root", password_file=tmp_path / "password") as etcd:
-        assert etcd.look().leader
+        assert etcd.check_status().leader
         first = etcd._calls.token
         # Whoever asks whether a token is still good renews it: so ask seldom.
         time.sleep(3)
-        eventually(lambda: expired(guarded, first.text), "the token to expire", pause=3)
-        member = etcd.look() and etcd.add_learner(("http://127.0.0.1:7",), 5)
+        eventually(lambda: expired(guarded, first.message), "the token to expire", pause=3)
+        member = etcd.check_status() and etcd.add_learner(("http://127.0.0.1:7",), 5)
         assert member.is_learner
         assert first != etcd._calls.token
 
@@ -39,7 +39,7 @@ def test_auth_with_a_token_that_expires(guarded, tmp_path):
 def test_a_token_lost_by_a_restart(guarded, tmp_path):
     """The member forgot it; a new one is asked for."""
     with client(guarded.client_url, username="root", password_file=tmp_path / "password") as etcd:
-        etcd.look()
+        etcd.check_status()
         guarded.kill()
         guarded.start()
         guarded.wait_until_serving()
@@ -62,7 +62,7 @@ def test_wrong_credentials_are_named_and_kept_secret(guarded, tmp_path, password
         client(guarded.client_url, username="root", password_file=file) as etcd,
         expected as caught,
     ):
-        etcd.look()
+        etcd.check_status()
     assert told in str(caught.value)
     assert "pass-of-root" not in str(caught.value)
     assert "'wrong'" not in str(caught.value)
@@ -72,13 +72,13 @@ def test_a_password_file_from_windows(guarded, tmp_path):
     """The mark at its beginning and its line end are no part of the password."""
     (tmp_path / "password").write_bytes(b"\xef\xbb\xbfpass-of-root\r\n")
     with client(guarded.client_url, username="root", password_file=tmp_path / "password") as etcd:
-        assert etcd.look().leader
+        assert etcd.check_status().leader
 
 
 def test_no_credentials_where_they_are_needed(guarded):
     """Named by etcd's own error."""
     with client(guarded.client_url) as etcd, fails_as(Kind.UserEmpty):
-        etcd.look()
+        etcd.check_status()
 
 
 def test_who_may_change_members(guarded, single, tmp_path):
@@ -106,7 +106,7 @@ def test_without_auth_everybody_may_change_members(single):
 
 def test_a_change_whose_token_is_missing_is_not_told_to_name_a_user(guarded, tmp_path):
     """The file names one. The next look gets a token, so the change goes on."""
-    calls = Calls(Access((guarded.client_url,), username="root", password_file=tmp_path / "password"))
+    calls = RpcClient(Access((guarded.client_url,), username="root", password_file=tmp_path / "password"))
     with fails_as(Kind.InvalidAuthToken):
         calls.send(guarded.client_url, "MemberPromote", rpc_pb2.MemberPromoteRequest(ID=1), 2)
 
@@ -128,10 +128,10 @@ def neighbour(guarded, root, etcd_binary, tmp_path):
     server = Seeming(lambda method, _: told.get(method, INVALID_TOKEN))
     new = LocalMember("new", etcd_binary, tmp_path / "new", advertised=server.url)
     with client(guarded.client_url, **root) as etcd:
-        etcd.look()
+        etcd.check_status()
         added = etcd.add_learner((new.peer_url,), 5)
-        new.start(handover(etcd.members(), added.id, new.name).env())
-        eventually(lambda: etcd.look().member(added.id).client_urls, "the learner to advertise it")
+        new.start(build_member_env(etcd.members(), added.id, new.name).env())
+        eventually(lambda: etcd.check_status().member(added.id).client_urls, "the learner to advertise it")
     server.asked.clear()
     yield server
     new.stop()
@@ -143,10 +143,10 @@ def test_an_advertised_url_without_tls_gets_neither_password_nor_token(guarded, 
     before = authenticated(guarded)
     with client(guarded.client_url, **root) as etcd:
         for _ in range(3):
-            [reason] = etcd.look().silent.values()
+            [reason] = etcd.check_status().silent.values()
         monkeypatch.setattr(called, "NEW_FOR", 0)
         monkeypatch.setattr(called, "GOOD_FOR", 0)
-        etcd.look()
+        etcd.check_status()
     wanted = "the member asks for a token, which goes to endpoints of the file and to TLS by the cluster's CA alone"
     assert reason == f"{neighbour.url}: {wanted}"
     assert authenticated(guarded) == before + 1
@@ -158,7 +158,7 @@ def test_an_advertised_url_without_tls_gets_neither_password_nor_token(guarded, 
 def test_a_change_is_not_sent_with_a_token_to_an_advertised_url_without_tls(root):
     """The leader is not among the configured endpoints: the call would say the token to whatever listens there."""
     leader = lenient(rpc_pb2.AuthenticateResponse(token="good"))
-    calls = Calls(Access(("http://127.0.0.1:1",), **root))
+    calls = RpcClient(Access(("http://127.0.0.1:1",), **root))
     calls.token = Token("good", time.monotonic())
     with fails_as(Kind.Untrusted):
         calls.send(leader.url, "MemberPromote", rpc_pb2.MemberPromoteRequest(ID=1), 2)
@@ -168,7 +168,7 @@ def test_a_change_is_not_sent_with_a_token_to_an_advertised_url_without_tls(root
 
 def test_remembered_urls_get_the_password_only_with_tls(root):
     """A change carries them, and a forged request could name any."""
-    calls = Calls(Access(("http://127.0.0.1:1",), **root))
+    calls = RpcClient(Access(("http://127.0.0.1:1",), **root))
     server = lenient(rpc_pb2.AuthenticateResponse(token="good"))
     with fails_as(Kind.Unreachable):
         calls.authenticate(["http://127.0.0.1:1", server.url])
@@ -181,7 +181,7 @@ def test_remembered_urls_get_the_password_only_with_tls(root):
 def test_https_alone_proves_no_cluster(root, ca):
     """Everyone can get a certificate of the system's CAs: without a CA of its own, a cluster's secrets went there."""
     endpoint, stranger = "http://127.0.0.1:1", "https://stranger.example:2379"
-    calls = Calls(Access((endpoint,), ca=ca, **root))
+    calls = RpcClient(Access((endpoint,), ca=ca, **root))
     calls.token = Token("good", time.monotonic())
     assert bool(calls._token_for(stranger)) is (ca is not None)
     assert calls._token_for(endpoint) == [("token", "good")]
@@ -191,7 +191,7 @@ def test_a_change_never_authenticates(guarded, root, monkeypatch):
     """What was checked before it would be old by then: a token is asked for before the checks."""
     urls = (f"http://127.0.0.1:{port}" for port in (7, 9))
     with client(guarded.client_url, **root) as etcd:
-        etcd.look()
+        etcd.check_status()
         etcd._calls.token = None
         before = authenticated(guarded)
         with fails_as(Kind.InvalidAuthToken):
@@ -211,11 +211,11 @@ def test_a_change_never_authenticates(guarded, root, monkeypatch):
 def test_a_token_that_a_change_finds_refused_is_asked_for_anew(guarded, root):
     """By the look before the next one."""
     with client(guarded.client_url, **root) as etcd:
-        etcd.look()
+        etcd.check_status()
         etcd._calls.token = Token("forgotten", time.monotonic())
         with fails_as(Kind.InvalidAuthToken):
             etcd.promote("abc", 5)
-        etcd.look()
+        etcd.check_status()
         with fails_as(Kind.MemberNotFound):
             etcd.promote("abc", 5)
 
@@ -224,7 +224,7 @@ def test_a_user_where_auth_is_off(single, root):
     """Nothing to say: no token is needed, which is asked once. From when auth is on, one is."""
     with client(single.client_url, **root) as etcd:
         for _ in range(3):
-            assert etcd.look().leader
+            assert etcd.check_status().leader
         etcd.authenticate()
         assert authenticated(single) == 1
         turn_on_auth(single)
@@ -238,7 +238,7 @@ def test_reads_that_pass_without_a_token_hide_no_wrong_password(root):
     server = lenient(WRONG_PASSWORD)
     with client(server.url, **root) as etcd:
         with fails_as(Kind.AuthFailed):
-            etcd.look()
+            etcd.check_status()
         with fails_as(Kind.AuthFailed):
             etcd.authenticate()
     server.close()
@@ -249,13 +249,13 @@ def test_reads_that_pass_without_a_token_get_one(root):
     server = lenient(rpc_pb2.AuthenticateResponse(token="good"))
     with client(server.url, **root) as etcd:
         for _ in range(3):
-            etcd.look()
+            etcd.check_status()
     assert server.count("Authenticate") == 1
     assert server.asked[-1] == ("MemberList", "good")
     server.close()
     server = lenient("etcdserver: request timed out")
     with client(server.url, **root) as etcd:
-        assert etcd.look().leader
+        assert etcd.check_status().leader
     server.close()
 
 
@@ -264,6 +264,6 @@ def test_a_read_renews_once(root):
     told = {"Authenticate": rpc_pb2.AuthenticateResponse(token="good for nothing")}
     server = Seeming(lambda method, _: told.get(method, INVALID_TOKEN))
     with client(server.url, **root) as etcd, pytest.raises(ClusterUnreachable, match="invalid auth token"):
-        etcd.look()
+        etcd.check_status()
     assert (server.count("Authenticate"), server.count("Status")) == (1, 4)
     server.close()

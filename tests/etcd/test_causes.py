@@ -16,14 +16,14 @@ from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat, load_pem_private_key
 from reach import client
 
-from memberflow.etcd.calls import Calls
+from memberflow.etcd.rpc import RpcClient
 from memberflow.etcd.stubs import rpc_pb2
 from memberflow.local.processes import free_port
 from memberflow.membership.errors import MemberflowError
 from memberflow.membership.etcd import Access
 from memberflow.membership.etcd_errors import Kind
 from support.checks.etcd_errors import fails_as
-from support.parts.command import eventually
+from support.harness.command import eventually
 
 NOW = datetime.now(UTC)
 DUMPS = ("TSI", "SSL_ERROR", "ipv4:", "%5B", "_ssl.c", "last error")
@@ -32,7 +32,7 @@ DUMPS = ("TSI", "SSL_ERROR", "ipv4:", "%5B", "_ssl.c", "last error")
 def told(*urls, **access):
     """What a look at these endpoints fails with."""
     with client(*urls, **access) as etcd, pytest.raises(MemberflowError) as caught:
-        etcd.look()
+        etcd.check_status()
     text = str(caught.value)
     assert [word for word in DUMPS if word in text] == []
     return text
@@ -78,15 +78,15 @@ def test_a_members_certificate_that_expires_soon(tls):
     authority = trustme.CA.from_pem((folder / "ca.crt").read_bytes(), (folder / "ca.key").read_bytes())
     files = {path: path.read_bytes() for path in (folder / "server.crt", folder / "server.key")}
     with client(member.client_url, **access) as etcd:
-        label = etcd.look().members[0].label
-        assert etcd.expiring() == ()
+        label = etcd.check_status().members[0].label
+        assert etcd.expiring_certificates() == ()
         for days, told in ((9, "expires"), (-1, "has expired")):
             end = NOW + timedelta(days=days)
             made = authority.issue_cert("127.0.0.1", not_before=NOW - timedelta(days=99), not_after=end)
             made.cert_chain_pems[0].write_to_path(folder / "server.crt")
             made.private_key_pem.write_to_path(folder / "server.key")
             expected = f"the certificate of {label} at {member.client_url} {told} on {end:%Y-%m-%d}"
-            assert etcd.expiring() == (expected,)
+            assert etcd.expiring_certificates() == (expected,)
         for path, content in files.items():
             path.write_bytes(content)
 
@@ -246,7 +246,7 @@ def test_a_certificate_that_cannot_be_seen(tmp_path):
     ca, cert, key = common_name_only("localhost")
     (tmp_path / "ca").write_bytes(ca)
     server = Shown(tmp_path, cert, key, hangs_up=2)
-    calls = Calls(Access((server.url,), ca=tmp_path / "ca"))
+    calls = RpcClient(Access((server.url,), ca=tmp_path / "ca"))
     with fails_as(Kind.Unreachable):
         calls.send(server.url, "MemberPromote", rpc_pb2.MemberPromoteRequest(ID=1), 2)
     assert server.received == b""
@@ -262,7 +262,7 @@ def test_a_name_in_the_cn_alone_is_not_accepted(tmp_path):
     assert told(server.url, ca=tmp_path / "ca") == f"{server.url}: {text}"
     (tmp_path / "password").write_text("secret")
     access = Access((server.url,), ca=tmp_path / "ca", username="root", password_file=tmp_path / "password")
-    calls = Calls(access)
+    calls = RpcClient(access)
     for call in (
         lambda: calls.send(server.url, "MemberPromote", rpc_pb2.MemberPromoteRequest(ID=1), 2),
         lambda: calls.authenticate([server.url]),

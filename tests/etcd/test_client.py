@@ -17,8 +17,8 @@ from memberflow.local.processes import free_port
 from memberflow.membership.errors import ClusterUnreachable, InvalidConfiguration, WrongCluster
 from memberflow.membership.etcd_errors import Kind
 from support.checks.etcd_errors import fails_as
-from support.parts.lab import eventually
-from support.parts.relay import Fault
+from support.harness.lab import eventually
+from support.harness.relay import Fault
 
 
 # etcd3's watch thread ends by an error when its channel is closed: within the test, where that is expected.
@@ -54,7 +54,7 @@ def test_dead_endpoints_cost_nothing(lab):
     silent = f"http://127.0.0.1:{mute.getsockname()[1]}"
     with client(refusing, silent, *cluster.endpoints()) as etcd:
         started = time.monotonic()
-        status = etcd.look()
+        status = etcd.check_status()
         assert len(status.readers) == 3
         assert time.monotonic() - started < 2 * 2.0 + 1, "more than one deadline was waited for"
     mute.close()
@@ -64,7 +64,7 @@ def test_one_endpoint_is_enough(lab):
     """The rest is discovered, asked, and compared."""
     cluster = lab.cluster()
     with client(cluster.endpoints()[0]) as etcd:
-        status = etcd.look()
+        status = etcd.check_status()
         assert 3 == len(status.statuses) == len(status.readers)
         assert status.leader
 
@@ -74,7 +74,7 @@ def test_connections_are_kept(lab):
     cluster = lab.cluster()
     with client(*cluster.endpoints()) as etcd:
         for _ in range(10):
-            etcd.look()
+            etcd.check_status()
         etcd.commit()
         opened = {name: cluster.relays[name].connections for name in ("etcd-1", "etcd-2", "etcd-3")}
     leader = cluster.leader().name
@@ -86,7 +86,7 @@ def test_changes_go_to_the_leader_once(lab):
     cluster = lab.cluster()
     new = cluster.new_member()
     with client(*cluster.endpoints()) as etcd:
-        etcd.look()
+        etcd.check_status()
         cluster.inject(Fault("MemberAdd", "unavailable"))
         with fails_as(Kind.ConnectionLost):
             etcd.add_learner((new.peer_url,), 5)
@@ -111,9 +111,9 @@ def test_learners_are_never_asked_for_the_list(lab):
     eventually(lambda: lab.held(cluster.workflow_id(new)), "the join to be held")
     with client(*cluster.endpoints(), new.advertised) as etcd:
         # After a snapshot, etcd keeps a new member's client port silent for seconds.
-        eventually(lambda: len(etcd.look().statuses) == 4, "the learner's own word")
+        eventually(lambda: len(etcd.check_status().statuses) == 4, "the learner's own word")
         for _ in range(3):
-            assert len(etcd.look().statuses) == 4
+            assert len(etcd.check_status().statuses) == 4
         etcd.members()
     assert not cluster.relays[new.name].sent("MemberList")
 
@@ -126,7 +126,7 @@ def test_a_list_is_not_read_through_a_member_to_avoid(lab):
         return {name: len(relay.sent("MemberList")) for name, relay in cluster.relays.items()}
 
     with client(*cluster.endpoints()) as etcd:
-        status, before = etcd.look(), asked()
+        status, before = etcd.check_status(), asked()
         etcd.members()
         [first] = [m for m in status.members if asked()[m.name] > before[m.name]]
         before = asked()
@@ -142,7 +142,7 @@ def test_an_endpoint_of_another_cluster_is_an_error(lab, single):
         client(*cluster.endpoints(), single.client_url) as etcd,
         pytest.raises(WrongCluster, match=single.client_url),
     ):
-        etcd.look()
+        etcd.check_status()
 
 
 def test_a_member_that_advertises_another_clusters_address_is_silent(lab, single):
@@ -152,11 +152,13 @@ def test_a_member_that_advertises_another_clusters_address_is_silent(lab, single
     join.start_member()
     learner = cluster.id_of(join.new)
     with client(*cluster.endpoints()) as etcd:
-        etcd.look()
+        etcd.check_status()
         why = "answers for cluster"  # a look in which its URL is new may not ask there any more
-        status = eventually(lambda: s if why in (s := etcd.look()).silent.get(learner, "") else None, "its answer")
+        status = eventually(
+            lambda: s if why in (s := etcd.check_status()).silent.get(learner, "") else None, "its answer"
+        )
         assert learner not in status.statuses
-        assert (cluster.id_of(cluster.leader()), ()) == (status.leader, status.dissent)
+        assert (cluster.id_of(cluster.leader()), ()) == (status.leader, status.list_conflicts)
         assert len(status.readers) == 3
     lab.cancel(cluster.workflow_id(join.new))
     assert join.wait().code == 1
@@ -166,7 +168,7 @@ def test_unreachable_clusters_say_why():
     """Every endpoint with its own reason."""
     one, other = (f"http://127.0.0.1:{free_port()}" for _ in range(2))
     with client(one, other) as etcd, pytest.raises(ClusterUnreachable) as caught:
-        etcd.look()
+        etcd.check_status()
     assert one in str(caught.value)
     assert other in str(caught.value)
     assert "round trip" not in caught.value.hint
@@ -176,7 +178,7 @@ def test_a_worker_may_be_too_far_away():
     """That is said only where an answer did not come in time."""
     mute = socket.create_server(("127.0.0.1", 0))
     with client(f"http://127.0.0.1:{mute.getsockname()[1]}") as etcd, pytest.raises(ClusterUnreachable) as caught:
-        etcd.look()
+        etcd.check_status()
     assert "round trip" in caught.value.hint
     mute.close()
 
@@ -187,18 +189,18 @@ def test_a_leader_that_is_not_agreed_on_is_none(lab):
     old = cluster.leader()
     old_id = cluster.id_of(old)
     with client(*cluster.endpoints()) as etcd:
-        assert old_id == etcd.look().leader
+        assert old_id == etcd.check_status().leader
         old.freeze()
 
         def new_leader():
             try:
-                status = etcd.look()
+                status = etcd.check_status()
             except ClusterUnreachable:
                 return None
             return status if status.leader not in ("", old_id) else None
 
         status = eventually(new_leader, "a new leader")
-        assert old_id in status.silent
+        assert old_id in status.unresponsive
         old.thaw()
 
 
@@ -216,7 +218,7 @@ def test_a_look_that_meets_an_election_reads_again():
 
     server = Seeming(answer)
     with client(server.url) as etcd:
-        assert etcd.look().leader == "2"
+        assert etcd.check_status().leader == "2"
     server.close()
 
 
@@ -227,7 +229,7 @@ def test_tls_with_a_client_certificate(tls):
     """gRPC and `/debug/vars` alike."""
     member, _, access = tls
     with client(member.client_url, **access) as etcd:
-        status = etcd.look()
+        status = etcd.check_status()
     assert 1 == len(status.statuses) == len(status.progress)
 
 
@@ -243,7 +245,7 @@ def test_wrong_tls_is_unreachable(tls, wrong):
     else:
         access, url = {}, url.replace("https", "http")
     with client(url, **access) as etcd, pytest.raises(ClusterUnreachable) as caught:
-        etcd.look()
+        etcd.check_status()
     assert "PRIVATE KEY" not in str(caught.value)
 
 
@@ -260,7 +262,7 @@ def test_files_that_openssl_cannot_use(tls, tmp_path, key, holds, told):
         client(member.client_url, **{**access, key: tmp_path / "own"}) as etcd,
         pytest.raises(InvalidConfiguration, match=told) as caught,
     ):
-        etcd.look()
+        etcd.check_status()
     assert "PRIVATE KEY" not in str(caught.value)
 
 
@@ -275,5 +277,5 @@ def test_a_proxy_of_the_environment_is_not_asked(single, monkeypatch):
         monkeypatch.delenv(name, raising=False)
     importlib.reload(loopback)  # openers read the environment when they are made
     with client(single.client_url) as etcd:
-        assert etcd.look().leader
+        assert etcd.check_status().leader
     assert single.is_serving()

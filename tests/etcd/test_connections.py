@@ -6,10 +6,10 @@ from pathlib import Path
 
 from reach import client
 
-from memberflow.etcd import calls, connection
+from memberflow.etcd import connection, rpc
 from memberflow.etcd.client import EtcdClient
 from memberflow.membership.etcd import Access
-from support.parts.command import eventually
+from support.harness.command import eventually
 
 
 def connections(member):
@@ -22,10 +22,10 @@ def test_an_unused_cluster_costs_no_file(single, monkeypatch):
     """A while after the last look; the next look opens what it needs."""
     options = {**dict(connection._OPTIONS), "grpc.client_idle_timeout_ms": 3000}
     monkeypatch.setattr(connection, "_OPTIONS", tuple(options.items()))
-    monkeypatch.setattr(calls, "IDLE_AFTER", 3)
+    monkeypatch.setattr(rpc, "IDLE_TIMEOUT", 3)
     with client(single.client_url) as etcd:
         for _ in range(3):
-            assert etcd.look().progress
+            assert etcd.check_status().progress
             assert connections(single)
             eventually(lambda: not connections(single), "the connection to be closed")
 
@@ -33,7 +33,7 @@ def test_an_unused_cluster_costs_no_file(single, monkeypatch):
 def test_a_replaced_client_keeps_no_connection(single):
     """Its certificates were renewed."""
     etcd = EtcdClient(Access((single.client_url,)))
-    etcd.look()
+    etcd.check_status()
     assert connections(single)
     del etcd
     eventually(lambda: not connections(single), "the connection to be closed")

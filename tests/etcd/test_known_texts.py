@@ -16,8 +16,8 @@ from memberflow.etcd.connection import etcd3
 from memberflow.etcd.stubs import rpc_pb2
 from memberflow.local import loopback
 from memberflow.local.etcd_cluster import LocalMember, bootstrap, kill_all
-from support.parts.etcd_versions import newest
-from support.parts.lab import LINK_AGE, eventually
+from support.harness.etcd_versions import newest
+from support.harness.lab import LINK_AGE, eventually
 
 PAGE = (Path(__file__).parents[2] / "docs" / "runbook.md").read_text()
 (SECTION,) = re.findall(r"^## What etcd and kubeadm say\n(.*?)^## ", PAGE, re.MULTILINE | re.DOTALL)

@@ -65,12 +65,12 @@ def test_an_absurd_term_is_shown_and_not_obeyed(cluster):
     cluster.status[LIAR] = {"leader": LIAR, "raftTerm": ABSURD}
     cluster.lists[LIAR] = cluster.lists[LIAR][2:]
     with client(*reversed(cluster.urls)) as etcd:
-        status = etcd.look()
+        status = etcd.check_status()
         assert (status.leader, status.term) == ("1", 5)
         assert len(status.members) == 3
-        assert status.dissent == (f"another cluster with the same ID has etcd-3 (3): {SPLIT}",)
-        assert status.unclear == ("3",)
-        assert f"claims raft term {ABSURD}, and 2 of 3 voters are at earlier terms" in status.silent["3"]
+        assert status.list_conflicts == (f"another cluster with the same ID has etcd-3 (3): {SPLIT}",)
+        assert status.unknown_voters == ("3",)
+        assert f"claims raft term {ABSURD}, and 2 of 3 voters are at earlier terms" in status.unresponsive["3"]
         with fails_as(Kind.MemberNotFound):
             etcd.promote("abc", 5)
     assert [n for n, server in cluster.servers.items() if server.count("MemberPromote")] == [LEADER]
@@ -80,9 +80,9 @@ def test_a_member_that_claims_to_lead_is_not_obeyed(cluster):
     """In the term of the others."""
     cluster.status[LIAR] = {"leader": LIAR, "raftTerm": 5}
     with client(*reversed(cluster.urls)) as etcd:
-        status = etcd.look()
+        status = etcd.check_status()
     assert status.leader == "1"
-    assert status.unclear == ("3",)
+    assert status.unknown_voters == ("3",)
 
 
 def test_between_two_claims_nobody_leads(cluster):
@@ -90,7 +90,7 @@ def test_between_two_claims_nobody_leads(cluster):
     cluster.status[LIAR] = {"leader": LIAR, "raftTerm": ABSURD}
     cluster.servers[FOLLOWER].close()
     with client(*cluster.urls) as etcd:
-        assert etcd.look().leader == ""
+        assert etcd.check_status().leader == ""
         with fails_as(Kind.NoLeader):
             etcd.promote("abc", 5)
 
@@ -100,9 +100,9 @@ def test_a_member_cannot_speak_for_another(cluster):
     cluster.ids[LIAR] = FOLLOWER
     cluster.servers[FOLLOWER].close()
     with client(*cluster.urls) as etcd:
-        status = etcd.look()
+        status = etcd.check_status()
     assert list(status.statuses) == ["1"]
-    assert status.silent["3"].endswith("answers as member 2")
+    assert status.unresponsive["3"].endswith("answers as member 2")
 
 
 def test_a_list_of_thousands_costs_no_thousand_connections(cluster):
@@ -111,7 +111,7 @@ def test_a_list_of_thousands_costs_no_thousand_connections(cluster):
     cluster.lists = {number: [*rows, *strangers] for number, rows in cluster.lists.items()}
     with client(*cluster.urls) as etcd:
         for _ in range(2):
-            status = etcd.look()
+            status = etcd.check_status()
         opened = len(etcd._calls._connections)
     assert len(status.members) == 2003
     assert opened < 100

@@ -12,12 +12,12 @@ import pytest
 from reach import Seeming, client, seeming_voter
 
 from memberflow.etcd import connection
-from memberflow.etcd.calls import MOST_URLS, Page
-from memberflow.etcd.connection import MOST_PAGE_BYTES, get, nothing_listens
-from memberflow.etcd.reading import read_progress
+from memberflow.etcd.connection import MAX_PAGE_BYTES, connection_refused, get
+from memberflow.etcd.parsing import read_progress
+from memberflow.etcd.rpc import MAX_URLS, Page
 from memberflow.etcd.stubs import rpc_pb2
 from memberflow.membership.errors import ClusterUnreachable
-from support.parts.command import eventually
+from support.harness.command import eventually
 
 
 class Liar:
@@ -89,7 +89,7 @@ def test_an_answer_without_an_end_fills_no_memory(length):
     with pytest.raises(OSError, match="more than"):
         get(f"http://127.0.0.1:{liar.port}", "/debug/vars", None, 5)
     liar.close()
-    assert liar.sent < 2 * MOST_PAGE_BYTES + 8 * 1024 * 1024  # the system's own buffers
+    assert liar.sent < 2 * MAX_PAGE_BYTES + 8 * 1024 * 1024  # the system's own buffers
 
 
 def test_a_resolver_that_hangs_holds_nobody(monkeypatch):
@@ -99,17 +99,17 @@ def test_a_resolver_that_hangs_holds_nobody(monkeypatch):
     started = time.monotonic()
     with pytest.raises(TimeoutError):
         get("http://etcd.example:2379", "/debug/vars", None, 0.1)
-    assert not nothing_listens("http://etcd.example:2379", 0.1)
+    assert not connection_refused("http://etcd.example:2379", 0.1)
     assert time.monotonic() - started < 1
     answer.set()
 
 
 def test_a_message_that_is_too_large_is_an_error():
     """A member list has some kB; a server that sends megabytes fails the call, and the message is not kept."""
-    row = rpc_pb2.Member(ID=1, name="x" * (connection.MOST_MESSAGE_BYTES + 1))
+    row = rpc_pb2.Member(ID=1, name="x" * (connection.MAX_MESSAGE_BYTES + 1))
     server = seeming_voter(0xA, 1, MemberList=rpc_pb2.MemberListResponse(members=[row]))
     with client(server.url) as etcd, pytest.raises(ClusterUnreachable, match="larger than max"):
-        etcd.look()
+        etcd.check_status()
     server.close()
 
 
@@ -118,7 +118,7 @@ def test_a_packed_message_that_is_too_large_is_an_error():
     row = rpc_pb2.Member(ID=1, name="x" * 10_000_000)
     server = seeming_voter(0xA, 1, MemberList=rpc_pb2.MemberListResponse(members=[row]), compressed=True)
     with client(server.url) as etcd, pytest.raises(ClusterUnreachable, match="larger than max"):
-        etcd.look()
+        etcd.check_status()
     server.close()
 
 
@@ -132,7 +132,7 @@ def test_a_long_answer_is_no_answer(of):
     }
     server = seeming_voter(0xA, 1, **{of: long[of]})
     with client(server.url) as etcd, pytest.raises(ClusterUnreachable, match="bytes, more than etcd ever sends"):
-        etcd.look()
+        etcd.check_status()
     server.close()
 
 
@@ -174,11 +174,11 @@ def test_a_look_has_one_deadline(monkeypatch):
         return answers[method]
 
     server = Seeming(slow)
-    monkeypatch.setattr("memberflow.etcd.client.LOOK_DEADLINE", 0.5)
+    monkeypatch.setattr("memberflow.etcd.client.STATUS_CHECK_DEADLINE", 0.5)
     with client(server.url) as etcd:
         started = time.monotonic()
         with pytest.raises(ClusterUnreachable):
-            etcd.look()
+            etcd.check_status()
         assert time.monotonic() - started < 1
     release.set()
     server.close()
@@ -196,13 +196,13 @@ def test_a_member_that_left_takes_no_time_from_a_silent_learner(monkeypatch):
     ]
     server = seeming_voter(1, 2, MemberList=rpc_pb2.MemberListResponse(header=header, members=rows))
     log = b'{"match": 1, "state": "StateReplicate"}'
-    monkeypatch.setattr("memberflow.etcd.client.LOOK_DEADLINE", 1.25)
-    monkeypatch.setattr("memberflow.etcd.look.DEADLINE", 0.5)
+    monkeypatch.setattr("memberflow.etcd.client.STATUS_CHECK_DEADLINE", 1.25)
+    monkeypatch.setattr("memberflow.etcd.status_check.DEADLINE", 0.5)
     with client(server.url) as etcd:
         page = b'{"raft.status": {"progress": {"2": %b, "4": %b}}}' % (log, log)
         monkeypatch.setattr(etcd._calls, "page", lambda *_: Page(page))
         for _ in range(2):
-            assert [m.id for m in etcd.look().voters] == ["2"]
+            assert [m.id for m in etcd.check_status().voters] == ["2"]
     release.set()
     for each in (server, *silent):
         each.close()
@@ -212,5 +212,5 @@ def test_a_forged_order_leads_to_few_addresses():
     """An order names URLs at which the cluster may be. Each costs the worker a connection."""
     with client("http://127.0.0.1:1") as etcd:
         with pytest.raises(ClusterUnreachable):
-            etcd.expecting("c0ffee", also=[f"http://127.0.0.1:{port}" for port in range(1, 1000)]).look()
-        assert len(etcd._calls._connections) <= MOST_URLS + 1
+            etcd.expecting("c0ffee", also=[f"http://127.0.0.1:{port}" for port in range(1, 1000)]).check_status()
+        assert len(etcd._calls._connections) <= MAX_URLS + 1

@@ -64,7 +64,7 @@ def serve():
 def asked(*urls, **access):
     """The answer of these peer URLs."""
     with client("http://127.0.0.1:1", **access) as etcd:
-        return etcd.peer_cluster(urls)
+        return etcd.peer_cluster_id(urls)
 
 
 def test_the_cluster_of_a_peer_port(serve):

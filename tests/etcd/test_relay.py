@@ -13,8 +13,8 @@ from memberflow.local.processes import free_port
 from memberflow.membership.errors import ClusterUnreachable
 from memberflow.membership.etcd_errors import Kind
 from support.checks.etcd_errors import fails_as
-from support.parts.lab import eventually
-from support.parts.relay import Fault, Relay
+from support.harness.lab import eventually
+from support.harness.relay import Fault, Relay
 
 
 def test_plain_http_is_spoilt_too(lab):
@@ -47,7 +47,7 @@ def test_a_change_is_known_by_its_member(lab):
     cluster = lab.cluster()
     new = cluster.new_member()
     with client(*cluster.endpoints()) as etcd:
-        etcd.look()
+        etcd.check_status()
         added = etcd.add_learner((new.peer_url,), 5)
         with fails_as(Kind.LearnerNotReady):
             etcd.promote(added.id, 5)
@@ -66,7 +66,7 @@ def test_a_call_that_its_caller_gives_up_has_ended(lab):
     relay = cluster.relays[cluster.leader().name]
     relay.inject(Fault("Status", "delay", seconds=60))
     with client(*cluster.endpoints()) as etcd:
-        etcd.look()
+        etcd.check_status()
     [given_up] = [call for call in relay.calls if call.fault == "delay"]
     eventually(lambda: given_up.ended, "the relay to hear that the caller gave up", 5)
 
@@ -76,5 +76,5 @@ def test_a_fault_tells_whether_it_was_used(lab):
     cluster = lab.cluster()
     cluster.inject(Fault("Status", "refuse", times=1), Fault("MemberRemove", "lose"))
     with client(*cluster.endpoints()) as etcd, pytest.raises(ClusterUnreachable):
-        etcd.look()
+        etcd.check_status()
     assert [f.method for f in cluster.unused_faults()] == ["MemberRemove"]

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 
 from memberflow.membership.policy import Policy
 from memberflow.messages.requests import ChangeRequest, JoinRequest, RemoveRequest, ReplaceRequest
-from support.memory.cluster import MemoryCluster, Process
+from support.fake_etcd.cluster import MemoryCluster, Process
 
 NEW_URL = "http://etcd-4:2380"
 

@@ -7,12 +7,12 @@ from typing import Any
 from temporalio import workflow
 from temporalio.worker import Worker
 
-from memberflow.cli.progress import place_of
-from memberflow.client.errors import OUT_OF_REACH
-from memberflow.client.sight import see
-from memberflow.client.steer import unheard
+from memberflow.cli.progress import describe_progress
+from memberflow.client.change_status import read_change_status
+from memberflow.client.control import cancel_pending_error
+from memberflow.client.errors import UNAVAILABLE
 from memberflow.messages.ids import change_id
-from support.memory.scenes import until
+from support.fake_etcd.scenes import until
 
 
 @workflow.defn(name="JoinMember", sandboxed=False)
@@ -31,11 +31,11 @@ async def test_it_is_not_called_a_missing_worker(temporal):
         join = await temporal.start_workflow("JoinMember", {}, id=change_id("prod", "join", "old"), task_queue="old")
 
         async def failing():
-            seen = await see(temporal, join)
+            seen = await read_change_status(temporal, join)
             return seen if seen.run.fails else None
 
         seen = await until(failing, "the third attempt")
-        assert str(place_of(seen)).startswith("the join of old: the workers fail at its next step")
-        kept = unheard(seen)
-        assert (kept.code, "Did a later version begin it?" in kept.hint) == (OUT_OF_REACH, True)
+        assert str(describe_progress(seen)).startswith("the join of old: the workers fail at its next step")
+        kept = cancel_pending_error(seen)
+        assert (kept.code, "Did a later version begin it?" in kept.hint) == (UNAVAILABLE, True)
         await join.terminate()

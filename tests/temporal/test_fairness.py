@@ -14,10 +14,10 @@ from memberflow.membership.policy import Policy
 from memberflow.messages.queues import URGENT
 from memberflow.messages.requests import JoinRequest
 from memberflow.settings import Settings, quiet_runtime
-from support.memory.cluster import MemoryCluster
-from support.memory.faulty import MemoryClusters
-from support.memory.scenes import Scene, url
-from support.parts.dev_server import DevServer
+from support.fake_etcd.cluster import MemoryCluster
+from support.fake_etcd.faulty import MemoryClusters
+from support.fake_etcd.scenes import Scene, url
+from support.harness.dev_server import DevServer
 from worker import make_workers, running
 
 BURST = 300
@@ -56,7 +56,7 @@ async def test_a_burst_of_one_cluster_holds_up_no_other_cluster(tmp_path):
         )
         for name in ("busy", "calm")
     )
-    clusters.allows["busy"] = Allow(verbs=("remove",))
+    clusters.allows["busy"] = Allow(operations=("remove",))
     calm.starts_as("etcd-9")
     burst = await asyncio.gather(*(start_join(busy, f"etcd-{n}") for n in range(50, 50 + BURST)))
     join = await start_join(calm, "etcd-9")

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 
 from memberflow.messages.requests import JoinRequest
-from support.memory.scenes import Scene, cancelled, until, url, view
+from support.fake_etcd.scenes import Scene, cancelled, until, url, view
 
 
 async def held_join(made: Scene):
@@ -16,7 +16,7 @@ async def held_join(made: Scene):
 
     async def is_held() -> bool:
         seen = await view(join)
-        return seen.held and f"`memberflow resume {made.name} etcd-9`" in seen.waits_for
+        return seen.held and f"`memberflow resume {made.name} etcd-9`" in seen.waiting_for
 
     await until(is_held, "the hold")
     return join
@@ -24,7 +24,7 @@ async def held_join(made: Scene):
 
 async def test_its_time_does_not_run(scene):
     """A person may come hours later."""
-    made = scene(3, join_timeout="4s")
+    made = scene(3, change_timeout="4s")
     join = await held_join(made)
     await asyncio.sleep(5)  # longer than it may take
     assert made.applied == ["add"]

@@ -10,13 +10,13 @@ import pytest
 from temporalio.api.common.v1 import WorkflowExecution
 from temporalio.api.workflowservice.v1 import PauseWorkflowExecutionRequest, ResetWorkflowExecutionRequest
 
-from memberflow.client.sight import see
+from memberflow.client.change_status import read_change_status
 from memberflow.messages.apply import ApplyRequest
+from memberflow.messages.lock import MUTATION_DEADLINE
 from memberflow.messages.outcomes import Outcome
 from memberflow.messages.requests import RemoveRequest
-from memberflow.messages.turns import ACT_DEADLINE
-from support.memory.faulty import Trouble
-from support.memory.scenes import (
+from support.fake_etcd.faulty import Trouble
+from support.fake_etcd.scenes import (
     LOOSE,
     Scene,
     cancelled,
@@ -52,7 +52,7 @@ async def test_a_turn_that_was_reset(scene):
     made = scene(3)
     holder, waiter = await waiting_join(made), await made.join("etcd-10")
     await in_line(made, 1)
-    await reset(made, made.turn_id)
+    await reset(made, made.lock_id)
     made.start_learner()
     made.starts_as("etcd-10")
     assert (await holder.result()).outcome == "promoted"
@@ -64,10 +64,10 @@ async def test_a_turn_that_is_paused(scene):
     made = scene(3)
     holder, waiter = await waiting_join(made), await made.join("etcd-10")
     await in_line(made, 1)
-    await pause(made, made.turn_id)
+    await pause(made, made.lock_id)
 
     async def told():
-        return "is paused in Temporal" in (await see(made.client, waiter)).waits_for
+        return "is paused in Temporal" in (await read_change_status(made.client, waiter)).waiting_for
 
     await until(told, "the next join to say that the turn is paused", 60)
     made.start_learner()
@@ -75,7 +75,7 @@ async def test_a_turn_that_is_paused(scene):
     assert (await holder.result()).outcome == "promoted"
     ended = time.monotonic()
     assert (await asyncio.wait_for(waiter.result(), 90)).outcome == "promoted"
-    assert time.monotonic() - ended > ACT_DEADLINE
+    assert time.monotonic() - ended > MUTATION_DEADLINE
 
 
 async def test_a_learner_that_starts_under_another_name(scene):
@@ -123,7 +123,7 @@ async def test_an_apply_waits_for_the_removal_of_a_listed_member(scene):
     apply = await made.client.start_workflow("ApplyMembers", request, id=request.workflow_id, task_queue=made.queue)
 
     async def told():
-        return "the removal of etcd-3" in (await view(apply)).waits_for
+        return "the removal of etcd-3" in (await view(apply)).waiting_for
 
     await until(told, "the apply to wait for the removal")
     made.starts_as("etcd-3")
@@ -145,7 +145,7 @@ async def test_a_change_that_was_reset_while_a_frozen_member_had_its_call(scene)
     await again.cancel()
 
     async def waits_for_voters() -> bool:
-        return "to be heard" in (await view(again)).waits_for
+        return "to be heard" in (await view(again)).waiting_for
 
     await until(waits_for_voters, "the change to wait for the frozen member")
     made.cluster.revive(next(m.id for m in made.cluster.members.values() if m.frozen))
@@ -170,7 +170,7 @@ async def test_a_replacement_that_was_reset_in_its_second_half_and_cancelled(sce
 async def test_a_cancel_in_line_ends_at_once_though_the_cluster_is_out_of_reach(scene):
     """Nothing was sent, so there is nothing to wait for."""
     made = scene(3)
-    squatter = await made.client.start_workflow("ClusterTurn", id=made.turn_id, task_queue="nobody-polls")
+    squatter = await made.client.start_workflow("ClusterLock", id=made.lock_id, task_queue="nobody-polls")
     join = await made.join()
     await until(lambda: is_in_line(join), "the join to wait")
 
@@ -183,7 +183,7 @@ async def test_a_cancel_in_line_ends_at_once_though_the_cluster_is_out_of_reach(
 @pytest.mark.parametrize("kind", ["remove", "apply"])
 async def test_a_removal_that_nobody_expects_any_more(scene, kind):
     """The cluster was out of reach, and the operator went home. Days later, no voter goes. A join would go on."""
-    made = scene(4, **LOOSE, join_timeout="2s")
+    made = scene(4, **LOOSE, change_timeout="2s")
     made.etcd.away.set()
     if kind == "remove":
         change = await made.start(RemoveRequest(cluster=made.name, member="etcd-3"))

@@ -48,8 +48,17 @@ async def test_a_change_goes_on_with_a_key_that_has_gone(temporal, file, monkeyp
 def test_no_history_holds_the_clusters_file(file):
     """So its keys may change. A workflow is given the few values that it uses."""
     names = {*Policy.model_fields, *Allow.model_fields, *ClusterTable.model_fields} - {
-        *("join_timeout", "task_queue"),  # `ClusterProfile`
-        *("cluster_id", "endpoints", "peer_urls", "force", "verbs", "policy", "ca", "key"),  # they mean other things
+        *("change_timeout", "task_queue"),  # `ClusterConfig`
+        *(
+            "cluster_id",
+            "endpoints",
+            "peer_urls",
+            "force",
+            "operations",
+            "policy",
+            "ca",
+            "key",
+        ),  # they mean other things
     }
     text = " ".join(payloads(json.loads(file.read_text())))
     assert [name for name in names if f'"{name}"' in text] == []

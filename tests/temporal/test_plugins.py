@@ -12,7 +12,7 @@ from temporalio.plugin import SimplePlugin
 
 from memberflow.membership.errors import InvalidConfiguration
 from memberflow.settings import read_settings
-from support.memory.faulty import MemoryClusters
+from support.fake_etcd.faulty import MemoryClusters
 from worker import make_workers, running
 
 

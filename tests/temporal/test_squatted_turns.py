@@ -8,28 +8,28 @@ from uuid import uuid4
 
 import pytest
 
-from memberflow.client.changes import read_turn
+from memberflow.client.changes import read_lock
 from memberflow.client.errors import CommandError
-from memberflow.client.start import check_turn
-from memberflow.messages.ids import turn_id
+from memberflow.client.start import check_lock
+from memberflow.messages.ids import lock_id
 from memberflow.settings import read_settings
 
 
 @pytest.mark.parametrize(
     ("kind", "queue", "is_ours"),
-    [("Squatter", "own", False), ("ClusterTurn", "strangers", False), ("ClusterTurn", "own", True)],
+    [("Squatter", "own", False), ("ClusterLock", "strangers", False), ("ClusterLock", "own", True)],
 )
 async def test_the_workflow_at_the_id_of_the_turns(temporal, kind, queue, is_ours):
     """Its type and its queue must be ours; a stranger can start anything under any ID."""
     cluster = f"c-{uuid4()}"
     settings = replace(read_settings(), task_queue="own")
-    await check_turn(temporal, settings, cluster)
-    squatter = await temporal.start_workflow(kind, id=turn_id(cluster), task_queue=queue)
+    await check_lock(temporal, settings, cluster)
+    squatter = await temporal.start_workflow(kind, id=lock_id(cluster), task_queue=queue)
     refused = pytest.raises(
-        CommandError, match=f"is a {kind} on the task queue '{queue}', and not a ClusterTurn on 'own'"
+        CommandError, match=f"is a {kind} on the task queue '{queue}', and not a ClusterLock on 'own'"
     )
     with nullcontext() if is_ours else refused:
-        await check_turn(temporal, settings, cluster)
-    assert not (await read_turn(temporal, cluster)).holder
+        await check_lock(temporal, settings, cluster)
+    assert not (await read_lock(temporal, cluster)).holder
     await squatter.terminate()
-    await check_turn(temporal, settings, cluster)
+    await check_lock(temporal, settings, cluster)

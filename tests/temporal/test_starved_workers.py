@@ -9,7 +9,7 @@ import pytest
 from temporalio import workflow
 
 import worker
-from support.memory.faulty import MemoryClusters
+from support.fake_etcd.faulty import MemoryClusters
 
 
 @workflow.defn(sandboxed=False)

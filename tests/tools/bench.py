@@ -23,7 +23,7 @@ from threading import Thread
 
 import grpc
 
-from memberflow.cli.terminal import say
+from memberflow.cli.terminal import print_stderr
 from memberflow.client.connect import workflow_pollers
 from memberflow.client.start import start
 from memberflow.etcd.connection import etcd3
@@ -33,11 +33,11 @@ from memberflow.local.etcd_cluster import LocalMember
 from memberflow.messages.queues import TASK_QUEUE
 from memberflow.messages.requests import JoinRequest
 from memberflow.settings import Settings, cache_dir, quiet_runtime
-from support.memory.scenes import handover_of
-from support.parts.bare_client import naive_join
-from support.parts.dev_server import DevServer
-from support.parts.lab import Cluster, Lab
-from support.parts.relay import Fault
+from support.fake_etcd.scenes import handover_of
+from support.harness.bare_client import naive_join
+from support.harness.dev_server import DevServer
+from support.harness.lab import Cluster, Lab
+from support.harness.relay import Fault
 
 RUNS = int(os.environ.get("RUNS", "5"))
 # Only rows whose name has one of these words in it, separated by semicolons.
@@ -216,9 +216,9 @@ async def join(lab: Lab, cluster: Cluster, new: LocalMember, moments: dict[str, 
             relay.connections = 0
         request = JoinRequest(cluster=cluster.name, name=new.name, peer_urls=(new.peer_url,))
         handle, _ = await start(lab.server.client, settings, request)
-        handover = await handover_of(handle)
+        member_env = await handover_of(handle)
         await asyncio.sleep(late)
-        new.start(handover.env())
+        new.start(member_env.env())
         outcome = await handle.result()
         moments["known"] = time.monotonic()
         assert outcome["outcome"] == "promoted", outcome
@@ -268,7 +268,7 @@ def by_method(measured: dict[Case, list[Run]]) -> list[str]:
 async def bench() -> None:
     server = DevServer(Path(tempfile.mkdtemp(prefix="memberflow-bench-")))
     await server.start(quiet_runtime())
-    lab = Lab(server.folder, find_etcd(cache_dir(), say), server)
+    lab = Lab(server.folder, find_etcd(cache_dir(), print_stderr), server)
     try:
         cases = [case for case in CASES if any(word in case.name for word in ROWS)]
         measured = {case: [await measure(lab, case) for _ in range(RUNS)] for case in cases}

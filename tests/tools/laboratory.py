@@ -11,8 +11,8 @@ from pathlib import Path
 
 from memberflow.local.binary import find_etcd
 from memberflow.settings import cache_dir, quiet_runtime
-from support.parts.dev_server import DevServer
-from support.parts.lab import Lab, eventually
+from support.harness.dev_server import DevServer
+from support.harness.lab import Lab, eventually
 
 
 @contextmanager

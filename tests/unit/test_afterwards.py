@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from support.checks.afterwards import no_overlap
-from support.parts.relay import Call
+from support.harness.relay import Call
 
 A, B = ("http://a:1", "aa"), ("http://b:1", "bb")
 

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from memberflow.local.etcd_cluster import LocalMember
-from support.parts.relay import Call
+from support.harness.relay import Call
 from tools.chaos.drawing import draw
 from tools.chaos.promises import Members, Reported, at_once, violations
 

@@ -12,13 +12,21 @@ from temporalio.api.workflowservice.v1 import DescribeTaskQueueResponse
 
 from memberflow.cli import terminal
 from memberflow.cli.status import print_endpoints
-from memberflow.cli.terminal import busy, fit, format_in, print_findings, say, table, tell
-from memberflow.client.connect import plain_reason, polled_lately
+from memberflow.cli.terminal import (
+    print_findings,
+    print_stderr,
+    print_stdout,
+    requested_format,
+    spinner,
+    table,
+    wrap_line,
+)
+from memberflow.client.connect import plain_reason, recent_pollers
 from memberflow.membership.errors import InvalidConfiguration
 from memberflow.settings import read_settings
 
 
-@pytest.mark.parametrize("show", [say, tell, lambda text: tell(table(["A"], [[text]])[1])])
+@pytest.mark.parametrize("show", [print_stderr, print_stdout, lambda text: print_stdout(table(["A"], [[text]])[1])])
 def test_no_text_of_others_commands_the_terminal(capsys, show):
     """Escape sequences are shown, and never obeyed."""
     show("etcd-1\x1b[2J")
@@ -30,9 +38,11 @@ def test_no_text_of_others_commands_the_terminal(capsys, show):
 def test_a_sentence_breaks_between_words():
     """A command stays whole, so that it can be pasted. One that is too long goes on as a shell reads it."""
     command = "`memberflow replace prod etcd-3 NAME --peer-url URL`"
-    assert fit(f"Next: start it again, or {command} now", 60) == f"Next: start it again, or\n{command} now"
-    assert fit(f"Next: {command}", 40).split("\n", 1)[1] == ("`memberflow replace prod etcd-3 NAME \\\n--peer-url URL`")
-    assert fit("words " * 40, 0) == "words " * 40
+    assert wrap_line(f"Next: start it again, or {command} now", 60) == f"Next: start it again, or\n{command} now"
+    assert wrap_line(f"Next: {command}", 40).split("\n", 1)[1] == (
+        "`memberflow replace prod etcd-3 NAME \\\n--peer-url URL`"
+    )
+    assert wrap_line("words " * 40, 0) == "words " * 40
 
 
 def test_a_table_that_is_too_wide_becomes_blocks():
@@ -77,7 +87,7 @@ async def test_workers_that_are_gone_are_not_told():
     client = SimpleNamespace(
         namespace="default", workflow_service=SimpleNamespace(describe_task_queue=describe_task_queue)
     )
-    assert await polled_lately(client, "memberflow") == {"polls": "build of polls", "new": "build of new"}
+    assert await recent_pollers(client, "memberflow") == {"polls": "build of polls", "new": "build of new"}
 
 
 def test_a_server_that_is_not_there_is_told_in_plain_words():
@@ -107,7 +117,7 @@ def test_a_server_that_is_not_there_is_told_in_plain_words():
 )
 def test_an_error_of_the_usage_is_printed_in_the_format_asked_for(args, format_of_errors):
     """The arguments alone tell, before they are understood."""
-    assert format_in(args) == format_of_errors
+    assert requested_format(args) == format_of_errors
 
 
 @pytest.mark.parametrize("line", ["api_key = sekret", "api_key = 73577357", 'api_key = "sekret', 'tls = "sekret"'])
@@ -127,10 +137,10 @@ def test_a_wrong_line_of_temporal_s_file_is_not_shown(tmp_path, monkeypatch, lin
 async def test_a_command_that_waits_says_for_what(capsys, monkeypatch):
     """After a moment; one that need not wait says nothing."""
     monkeypatch.setattr(terminal, "_SOON", 0.0)
-    async with busy("asking a worker"):
+    async with spinner("asking a worker"):
         await asyncio.sleep(0.05)
     assert capsys.readouterr().err == "asking a worker …\n"
     monkeypatch.setattr(terminal, "_SOON", 60.0)
-    async with busy("asking a worker"):
+    async with spinner("asking a worker"):
         pass
     assert capsys.readouterr().err == ""

@@ -9,14 +9,14 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from made_up_looks import LOOSE, cluster, learner, own_word, the, voter
 
-from activities.desired import check_way
+from activities.apply import check_plan
 from memberflow.membership.checks import refusal
-from memberflow.membership.desired import compare
+from memberflow.membership.desired_state import compare
 from memberflow.membership.failures import Failure
 from memberflow.membership.model import Alarm, Member
 from memberflow.membership.policy import Policy
 from memberflow.membership.verdicts import quorum
-from memberflow.messages.apply import ApplyRequest, WantedMember
+from memberflow.messages.apply import ApplyRequest, DesiredMember
 
 
 @dataclass(frozen=True)
@@ -40,7 +40,9 @@ def steps(status, wanted, *, prune=True, policy=LOOSE):
     """The changes in words, each with the hex ID of the member that leaves."""
     way = compare(status, wanted, policy, prune=prune)
     assert refusal(way.checks) is None, way.checks
-    return [" ".join(filter(None, (s.verb, s.member if s.verb != "remove" else "", s.old))) for s in way.steps]
+    return [
+        " ".join(filter(None, (s.operation, s.member if s.operation != "remove" else "", s.old))) for s in way.steps
+    ]
 
 
 def refused(status, wanted, *, prune=True, policy=LOOSE):
@@ -163,8 +165,8 @@ def test_without_prune_nobody_leaves(status, wanted, expected):
 def test_without_prune_a_member_of_the_same_name_is_a_refusal():
     """It names the member, and the way out."""
     check = refused(cluster(3), [*listed(1, 2), Listed("etcd-3", (url(30),))], prune=False)
-    assert check.name == Failure.NAME_CONFLICT
-    assert check.text.startswith("the name etcd-3 belongs to member etcd-3 (3)")
+    assert check.code == Failure.NAME_CONFLICT
+    assert check.message.startswith("the name etcd-3 belongs to member etcd-3 (3)")
     assert "--prune" in check.hint
 
 
@@ -172,23 +174,25 @@ def test_the_name_of_a_member_that_stays_is_a_refusal():
     """That member is listed under another name."""
     wanted = [Listed("etcd-1", (url(2),)), *listed(3), Listed("etcd-2", (url(20),))]
     check = refused(cluster(3), wanted)
-    assert (check.name, check.hint) == (Failure.NAME_CONFLICT, "correct the list")
+    assert (check.code, check.hint) == (Failure.NAME_CONFLICT, "correct the list")
 
 
-@pytest.mark.parametrize("status", [cluster(4), cluster(4, down=("4",), unclear=("4",))], ids=["alive", "unclear"])
+@pytest.mark.parametrize(
+    "status", [cluster(4), cluster(4, down=("4",), unknown_voters=("4",))], ids=["alive", "unclear"]
+)
 def test_one_wrong_digit_removes_nobody(status):
     """The member lives under its listed name, so a person has to say which of the two addresses is meant."""
     check = refused(status, [*listed(1, 2, 3), Listed("etcd-4", (url(40),))], policy=Policy())
-    assert check.name == Failure.NAME_CONFLICT
-    verb = "may live" if status.unclear else "lives"
-    assert check.text == f"etcd-4 is listed at {url(40)}, and member etcd-4 (4) {verb} at {url(4)}"
+    assert check.code == Failure.NAME_CONFLICT
+    operation = "may live" if status.unknown_voters else "lives"
+    assert check.message == f"etcd-4 is listed at {url(40)}, and member etcd-4 (4) {operation} at {url(4)}"
 
 
 def test_one_member_that_is_listed_twice_is_a_refusal():
     """By its two peer URLs."""
     status = cluster(2, replace(voter(3), peer_urls=(url(3), url(30))))
     check = refused(status, [*listed(1, 2, 3), Listed("etcd-30", (url(30),))])
-    assert (check.name, check.text) == (
+    assert (check.code, check.message) == (
         Failure.PEER_URL_CONFLICT,
         "etcd-3 and etcd-30 are both at the peer URLs of member etcd-3 (3)",
     )
@@ -197,7 +201,7 @@ def test_one_member_that_is_listed_twice_is_a_refusal():
 def test_a_member_of_the_list_that_may_be_either_of_two_is_a_refusal():
     """As where its DNS name has the addresses of both. One of them would leave."""
     check = refused(cluster(3), [*listed(2), Listed("etcd-3", (url(1), url(3)))])
-    assert (check.name, check.text) == (
+    assert (check.code, check.message) == (
         Failure.PEER_URL_CONFLICT,
         "etcd-3 is at the peer URLs of etcd-1 (1) and etcd-3 (3)",
     )
@@ -206,7 +210,7 @@ def test_a_member_of_the_list_that_may_be_either_of_two_is_a_refusal():
 def test_another_name_is_a_remark():
     """A name is a label that the member published at its start."""
     told = the("name", compare(cluster(3), [*listed(1, 2), Listed("new", (url(3),))], LOOSE, prune=True).checks)
-    assert (told.kind, told.text) == ("warn", "new is in the cluster as etcd-3 (3)")
+    assert (told.kind, told.message) == ("warn", "new is in the cluster as etcd-3 (3)")
 
 
 @pytest.mark.parametrize("name", ["etcd-9", ""], ids=["started", "not started"])
@@ -221,7 +225,7 @@ def test_a_known_learner_stays_as_it_is(wanted, name):
 def test_too_few_voters_are_refused_before_the_first_change():
     """`min_voters` is judged on the list, not at its last removal."""
     check = refused(cluster(5), listed(1, 6), policy=Policy())
-    assert (check.name, check.text) == (Failure.TOO_FEW_VOTERS, "5 voters would become 2, and min_voters is 3")
+    assert (check.code, check.message) == (Failure.TOO_FEW_VOTERS, "5 voters would become 2, and min_voters is 3")
     assert steps(cluster(5), listed(1, 2, 6), policy=Policy()) == ["replace etcd-6 3", "remove 4", "remove 5"]
 
 
@@ -234,19 +238,19 @@ def test_a_small_list_without_a_removal_is_no_refusal():
 def test_the_check_of_the_list_says_what_is_missing_and_what_stays():
     """For the first line of a plan."""
     told = the("list", compare(cluster(3), listed(1, 4), LOOSE, prune=False).checks)
-    assert told.text == (
+    assert told.message == (
         "1 of 2 members are as listed; not yet: etcd-4; not in the list, and left alone: etcd-2 (2), etcd-3 (3)"
     )
-    assert "and to leave" in the("list", compare(cluster(3), listed(1, 4), LOOSE, prune=True).checks).text
+    assert "and to leave" in the("list", compare(cluster(3), listed(1, 4), LOOSE, prune=True).checks).message
 
 
 def ahead(status, *wanted):
     """What refuses the way to this list, before its first change."""
-    members = tuple(WantedMember(name=each.name, peer_urls=each.peer_urls) for each in wanted)
+    members = tuple(DesiredMember(name=each.name, peer_urls=each.peer_urls) for each in wanted)
     request = ApplyRequest(cluster="prod", members=members, prune=True)
     way = compare(status, request.members, LOOSE, prune=True)
     assert refusal(way.checks) is None, way.checks
-    return [check.verdict.text for check in check_way(status, way, request, LOOSE)]
+    return [check.verdict.message for check in check_plan(status, way, request, LOOSE)]
 
 
 def test_every_change_of_the_way_is_judged():
@@ -263,7 +267,7 @@ def test_every_change_of_the_way_is_judged():
 def after(status, step, wanted, number):
     """The cluster after this change: a new voter has the ID `number`."""
     members = [m for m in status.members if m.id != step.old]
-    if step.verb != "remove":
+    if step.operation != "remove":
         new = next(w for w in wanted if w.name == step.member)
         members = [m for m in members if set(m.peer_urls) != set(new.peer_urls)]
         members.append(Member(str(number), new.name, new.peer_urls, (), False))

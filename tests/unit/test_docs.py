@@ -13,7 +13,7 @@ from typer.main import get_command
 from memberflow.__main__ import app
 from memberflow.client import errors as codes
 from memberflow.membership.failures import Failure, runbook
-from support.parts.etcd_versions import MINORS, exact
+from support.harness.etcd_versions import MINORS, exact
 from tools.write_reference import PAGES, render, schemas
 
 ROOT = Path(__file__).parents[2]

@@ -8,13 +8,13 @@ from datetime import timedelta
 from made_up_looks import cluster, learner
 from temporalio.testing import ActivityEnvironment
 
-from activities.doubt import Doubts
-from memberflow.membership.doubt import MOMENT, holders, is_heard
+from activities.in_doubt import InDoubtActivities
 from memberflow.membership.etcd_errors import Kind
-from memberflow.messages.orders import DoubtOrder
+from memberflow.membership.in_doubt import DRAIN_PERIOD, is_responsive, possible_recipients
+from memberflow.messages.activity_io import InDoubtInput
 from support.checks.etcd_errors import fails_as
-from support.memory.cluster import CLUSTER_ID, MemoryCluster
-from support.memory.etcd import MemoryEtcd
+from support.fake_etcd.cluster import CLUSTER_ID, MemoryCluster
+from support.fake_etcd.etcd import MemoryEtcd
 
 
 def ids(found):
@@ -23,17 +23,17 @@ def ids(found):
 
 def test_any_voter_that_was_heard_before_may_have_the_call():
     """Its receiver, or a later leader to which it was forwarded. A voter that was down then can't have led."""
-    assert ids(holders(cluster(3, learner()), "1")) == ["1", "2", "3"]
-    assert ids(holders(cluster(3, learner(), down=("3",)), "1")) == ["1", "2"]
-    assert ids(holders(cluster(3, learner(), down=("3",)), "3")) == ["1", "2", "3"]
-    assert ids(holders(cluster(3), "1", leaving="3")) == ["1", "2"]
+    assert ids(possible_recipients(cluster(3, learner()), "1")) == ["1", "2", "3"]
+    assert ids(possible_recipients(cluster(3, learner(), down=("3",)), "1")) == ["1", "2"]
+    assert ids(possible_recipients(cluster(3, learner(), down=("3",)), "3")) == ["1", "2", "3"]
+    assert ids(possible_recipients(cluster(3), "1", leaving="3")) == ["1", "2"]
 
 
 def test_who_follows_nobody_is_not_heard():
     """Without a leader it holds requests back until it knows one."""
-    assert is_heard("1", cluster(3))
-    assert not is_heard("1", cluster(3, leader=""))
-    assert not is_heard("1", cluster(3, down=("1",), leader="2"))
+    assert is_responsive("1", cluster(3))
+    assert not is_responsive("1", cluster(3, leader=""))
+    assert not is_responsive("1", cluster(3, down=("1",), leader="2"))
 
 
 # ---- the wait ----
@@ -48,7 +48,7 @@ class Timed(MemoryEtcd):
         super().__init__(MemoryCluster(3))
         self.script = script
         self.now = 0.0
-        self.seen = super().look()
+        self.seen = super().check_status()
         self.commits = 0
 
     def connect(self, name):
@@ -58,11 +58,11 @@ class Timed(MemoryEtcd):
         assert cluster_id == CLUSTER_ID
         return self
 
-    def look(self, avoid=(), *scope, **more):
+    def check_status(self, avoid=(), *scope, **more):
         self.now += 0.5
         while self.script and self.script[0][0] <= self.now:
             self.script.pop(0)[1](self.cluster)
-        return super().look(avoid, *scope, **more)
+        return super().check_status(avoid, *scope, **more)
 
     def commit(self):
         super().commit()
@@ -86,9 +86,9 @@ def settle(etcd, timeout=600.0, waited=0.0, found=None):
     since = info.current_attempt_scheduled_time - timedelta(seconds=waited)
     environment.info = replace(info, scheduled_time=since)
     environment.on_heartbeat = lambda progress: beats.append(progress.reason)
-    found = holders(etcd.seen, etcd.seen.leader) if found is None else found
-    order = DoubtOrder("prod", CLUSTER_ID, found, timeout)
-    left = environment.run(Doubts(etcd, clock=lambda: etcd.now).clear_doubt, order)
+    found = possible_recipients(etcd.seen, etcd.seen.leader) if found is None else found
+    order = InDoubtInput("prod", CLUSTER_ID, found, timeout)
+    left = environment.run(InDoubtActivities(etcd, clock=lambda: etcd.now).wait_for_in_doubt_requests, order)
     return ids(left), beats
 
 
@@ -104,7 +104,7 @@ def test_a_receiver_without_the_call_is_heard_for_a_moment():
     """Then one more entry commits."""
     etcd = Timed([])
     assert (settle(etcd)[0], etcd.commits) == ([], 1)
-    assert etcd.now >= MOMENT
+    assert etcd.now >= DRAIN_PERIOD
 
 
 def test_silence_within_the_moment_begins_it_anew():
@@ -113,15 +113,15 @@ def test_silence_within_the_moment_begins_it_anew():
     receiver = etcd.seen.leader
     etcd.script = [(1.5, lambda c: c.freeze(receiver)), (2.0, lambda c: c.revive(receiver))]
     assert not settle(etcd)[0]
-    assert etcd.now >= 2.0 + MOMENT
+    assert etcd.now >= 2.0 + DRAIN_PERIOD
 
 
 def test_a_process_that_is_gone_took_its_buffer_along():
     """Nothing listens at the client URLs at which it had answered."""
     etcd, receiver = frozen_with_an_add((0.5, lambda cluster: cluster.kill(receiver)))
-    found = [holder for holder in holders(etcd.seen, receiver) if holder.id == receiver]
+    found = [holder for holder in possible_recipients(etcd.seen, receiver) if holder.id == receiver]
     assert not settle(etcd, found=found)[0]
-    assert etcd.now < MOMENT
+    assert etcd.now < DRAIN_PERIOD
     unknown = [replace(holder, urls=()) for holder in found]
     assert settle(etcd, timeout=0.5, found=unknown)[0] == [receiver]
 

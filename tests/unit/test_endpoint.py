@@ -38,7 +38,7 @@ async def test_each_path_has_its_answer():
 
 async def test_silent_clients_keep_no_other_from_its_answer(monkeypatch):
     """The one that came first makes room."""
-    monkeypatch.setattr(endpoint, "_MOST_CLIENTS", 3)
+    monkeypatch.setattr(endpoint, "_MAX_CLIENTS", 3)
     port = free_port()
     async with serving(("127.0.0.1", port), {"/healthz": fine}), AsyncExitStack() as stack:
         silent = []
@@ -50,7 +50,7 @@ async def test_silent_clients_keep_no_other_from_its_answer(monkeypatch):
 
 
 async def test_a_burst_of_clients_keeps_few_connections(monkeypatch):
-    monkeypatch.setattr(endpoint, "_MOST_CLIENTS", 3)
+    monkeypatch.setattr(endpoint, "_MAX_CLIENTS", 3)
     port = free_port()
     async with serving(("127.0.0.1", port), {"/healthz": fine}), AsyncExitStack() as stack:
         burst = await asyncio.gather(*(asyncio.open_connection("127.0.0.1", port) for _ in range(20)))

@@ -7,7 +7,12 @@ from dataclasses import replace
 import pytest
 from made_up_looks import cluster, voter
 
-from memberflow.membership.checks import check_all_leave, check_configured, check_endpoints, warnings
+from memberflow.membership.checks import (
+    check_configured_endpoints,
+    check_endpoints_after_apply,
+    check_endpoints_after_removal,
+    warnings,
+)
 
 ONE, TWO, THREE = (f"http://10.0.0.{n}:2379" for n in (1, 2, 3))
 NAME = "http://etcd.example:2379"
@@ -30,9 +35,11 @@ STALE = "http://10.0.0.9:2379"
 )
 def test_a_removal_that_takes_the_last_endpoints(endpoints, told):
     """A worker that starts anew would not find the cluster: said before, and where there are others said not at all."""
-    text, _, step = "".join(warnings(check_endpoints(cluster(3), endpoints, voter(3)))).partition(". Next: ")
+    text, _, step = "".join(warnings(check_endpoints_after_removal(cluster(3), endpoints, voter(3)))).partition(
+        ". Next: "
+    )
     assert (text, "`endpoints`" in step) == (told, bool(told))
-    assert check_endpoints(cluster(3), endpoints, None) == ()
+    assert check_endpoints_after_removal(cluster(3), endpoints, None) == ()
 
 
 @pytest.mark.parametrize(
@@ -58,9 +65,9 @@ def test_endpoints_that_lead_nowhere(endpoints, told):
     first, second = (replace(seen.statuses[i], urls=urls) for i, urls in (("1", (ONE, NAME)), ("2", (TWO,))))
     seen = replace(seen, statuses={"1": first, "2": second})
     step = f'. Next: write this into its table there: endpoints = ["{ONE}", "{TWO}"]' if told else ""
-    assert "".join(c.verdict.text for c in check_configured(seen, endpoints)) == told + step
-    without = check_configured(replace(seen, leader=""), (ONE,))
-    assert [c.verdict.text for c in without] == [NONE_ALIVE]  # no other voter is known to live
+    assert "".join(c.verdict.message for c in check_configured_endpoints(seen, endpoints)) == told + step
+    without = check_configured_endpoints(replace(seen, leader=""), (ONE,))
+    assert [c.verdict.message for c in without] == [NONE_ALIVE]  # no other voter is known to live
 
 
 @pytest.mark.parametrize(
@@ -74,4 +81,4 @@ def test_endpoints_that_lead_nowhere(endpoints, told):
 )
 def test_a_list_that_takes_every_endpoint(endpoints, leaving, told):
     """It is said before the first change, and not where a name or a proxy leads to the cluster."""
-    assert bool(check_all_leave(cluster(3), endpoints, leaving)) is told
+    assert bool(check_endpoints_after_apply(cluster(3), endpoints, leaving)) is told

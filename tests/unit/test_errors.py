@@ -68,7 +68,7 @@ def test_not_in_sync_is_not_mistaken_for_not_a_learner():
 def test_an_unknown_text_keeps_code_and_text():
     """And counts as perhaps applied."""
     error = read_error(grpc.StatusCode.DATA_LOSS, "etcdserver: something new", "http://a:1")
-    assert (error.kind, error.code, error.text) == (Kind.Unrecognized, "DATA_LOSS", "etcdserver: something new")
+    assert (error.kind, error.code, error.message) == (Kind.Unrecognized, "DATA_LOSS", "etcdserver: something new")
     assert error.applied == "maybe"
     assert str(error) == "http://a:1: etcdserver: something new (DATA_LOSS)"
 

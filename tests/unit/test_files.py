@@ -7,7 +7,7 @@ import stat
 
 import pytest
 
-from memberflow.local.files import write_whole
+from memberflow.local.files import write_atomically
 
 
 def test_a_pipe_or_a_device_stays_one(tmp_path):
@@ -15,6 +15,6 @@ def test_a_pipe_or_a_device_stays_one(tmp_path):
     pipe = tmp_path / "null"
     os.mkfifo(pipe)
     with pytest.raises(FileExistsError, match="no regular file"):
-        write_whole(pipe, b"values", 0o644)
+        write_atomically(pipe, b"values", 0o644)
     assert stat.S_ISFIFO(pipe.stat().st_mode)
     assert list(tmp_path.iterdir()) == [pipe]

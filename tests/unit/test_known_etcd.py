@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from memberflow.local.known_etcd import find_known
+from memberflow.local.etcd_detection import detect_etcd
 from memberflow.membership.errors import InvalidConfiguration
 from memberflow.settings import clusters_file, clusters_files
 
@@ -38,9 +38,9 @@ def shell(monkeypatch, tmp_path):
 def test_the_api_server_knows_etcd(shell, tmp_path):
     """On a control plane node nothing has to be set. Without a manifest there is nothing to know."""
     manifest = tmp_path / "kube-apiserver.yaml"
-    assert find_known(manifest) is None
+    assert detect_etcd(manifest) is None
     manifest.write_text(MANIFEST)
-    known = find_known(manifest)
+    known = detect_etcd(manifest)
     assert (known.source, known.endpoints) == (str(manifest), ("https://127.0.0.1:2379",))
     assert tomllib.loads(known.table("k8s.eu", Path("/p")))["clusters"]["k8s.eu"] == {
         "endpoints": ["https://127.0.0.1:2379"],
@@ -53,23 +53,23 @@ def test_the_api_server_knows_etcd(shell, tmp_path):
 def test_endpoints_get_the_scheme_that_etcdctl_would_use(shell, tmp_path):
     """It takes them without one, and paths from the folder where it runs."""
     shell.setenv("ETCDCTL_ENDPOINTS", "10.0.0.11:2379, https://10.0.0.12:2379")
-    assert find_known().endpoints == ("http://10.0.0.11:2379", "https://10.0.0.12:2379")
+    assert detect_etcd().endpoints == ("http://10.0.0.11:2379", "https://10.0.0.12:2379")
     shell.setenv("ETCDCTL_CERT", "client.crt")
     with pytest.raises(InvalidConfiguration, match="ETCDCTL_CACERT is not set"):
-        find_known()
+        detect_etcd()
     shell.delenv("ETCDCTL_CERT")
     shell.setenv("ETCDCTL_CACERT", "ca.crt")
-    known = find_known()
+    known = detect_etcd()
     assert known.endpoints == ("https://10.0.0.11:2379", "https://10.0.0.12:2379")
     assert known.files == {"ca": str(tmp_path / "ca.crt")}
     shell.delenv("ETCDCTL_ENDPOINTS")
-    assert find_known().endpoints == ("https://127.0.0.1:2379",)
+    assert detect_etcd().endpoints == ("https://127.0.0.1:2379",)
 
 
 def test_endpoints_by_dns(shell):
     """Where etcdctl asks for SRV records, nobody has a list of endpoints. The worker asks for them, too."""
     shell.setenv("ETCDCTL_DISCOVERY_SRV", "example.com")
-    assert find_known().table("prod", Path("/p")) == '[clusters.prod]\ndiscovery_srv = "example.com"\n'
+    assert detect_etcd().table("prod", Path("/p")) == '[clusters.prod]\ndiscovery_srv = "example.com"\n'
 
 
 def test_a_user_and_its_password(shell):
@@ -77,13 +77,13 @@ def test_a_user_and_its_password(shell):
     shell.setenv("ETCDCTL_ENDPOINTS", "10.0.0.11:2379")
     shell.setenv("ETCDCTL_USER", "root")
     with pytest.raises(InvalidConfiguration, match="set ETCDCTL_PASSWORD"):
-        find_known()
+        detect_etcd()
     shell.setenv("ETCDCTL_PASSWORD", "a:b")
-    known = find_known()
+    known = detect_etcd()
     assert (known.username, known.password) == ("root", "a:b")
     shell.delenv("ETCDCTL_PASSWORD")
     shell.setenv("ETCDCTL_USER", "root:a:b")
-    assert find_known() == known
+    assert detect_etcd() == known
     assert "a:b" not in repr(known) + known.table("prod", Path("/p"))
 
 

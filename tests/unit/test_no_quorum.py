@@ -6,7 +6,7 @@ import pytest
 from made_up_looks import voter
 
 from memberflow.membership.model import Member
-from memberflow.membership.no_quorum import why_no_quorum
+from memberflow.membership.quorum_loss import quorum_loss_error
 
 ADDED = Member("b", "", ("http://10.0.0.9:2380",), (), is_learner=False)
 REFUSED = "http://10.0.0.2:2379: connection refused"
@@ -35,11 +35,11 @@ SAVE = (
 )
 def test_why_there_is_no_quorum(members, silent, told, hint):
     """A voter that never started is the cause where its start brings the quorum back."""
-    error = why_no_quorum(tuple(members), silent)
+    error = quorum_loss_error(tuple(members), silent)
     assert told in str(error)
     assert hint in error.hint
 
 
 def test_an_election_is_no_lack_of_voters():
     """Enough of them answer, and the next look succeeds."""
-    assert why_no_quorum((voter(1), voter(2), voter(3)), {"3": REFUSED}) is None
+    assert quorum_loss_error((voter(1), voter(2), voter(3)), {"3": REFUSED}) is None

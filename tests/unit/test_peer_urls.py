@@ -5,16 +5,16 @@ from __future__ import annotations
 from dataclasses import replace
 
 import pytest
-from made_up_looks import LOOSE, asked, checked, cluster, facts, the, voter
+from made_up_looks import LOOSE, asked, checked, cluster, context, the, voter
 from pydantic import TypeAdapter, ValidationError
 
-from activities.addresses import as_listed
+from activities.peer_urls import normalize_peer_urls
 from memberflow.membership.failures import Failure
-from memberflow.membership.judge_join import judge_add
-from memberflow.membership.model import Handover, Member, handover
+from memberflow.membership.join_rules import evaluate_add
+from memberflow.membership.model import Member, MemberEnv, build_member_env
 from memberflow.membership.preflight import check_join
 from memberflow.membership.verdicts import Ready, Refuse
-from memberflow.messages.validation import explain
+from memberflow.messages.validation import format_validation_error
 
 LOCAL = replace(
     cluster(1), members=(Member("1", "etcd-1", ("http://127.0.0.1:2380",), ("http://127.0.0.1:2379",), False),)
@@ -31,15 +31,15 @@ LOCAL = replace(
 )
 def test_the_place_of_another_member(status, url, told):
     """Only one process can listen there, so the new member would never start: refused by the other one's name."""
-    verdict = judge_add(status, facts(url=url))
+    verdict = evaluate_add(status, context(url=url))
     assert isinstance(verdict, Refuse)
-    assert (verdict.name, told in verdict.text) == (Failure.PEER_URL_CONFLICT, True)
+    assert (verdict.code, told in verdict.message) == (Failure.PEER_URL_CONFLICT, True)
 
 
 @pytest.mark.parametrize("url", ["http://10.0.0.3:2381", "http://10.0.0.33:2380", "http://etcd-9.example:2380"])
 def test_a_place_of_its_own(url):
     """Another port, or another host."""
-    assert judge_add(cluster(3), facts(url=url)) == Ready()
+    assert evaluate_add(cluster(3), context(url=url)) == Ready()
 
 
 def test_a_replacement_takes_over_a_peer_url_and_no_client_url():
@@ -59,7 +59,7 @@ def test_a_name_with_the_addresses_of_two_members_is_neither_of_them():
             return {host: frozenset(known.get(host, {host})) for host in hosts}
 
     def listed(url):
-        return as_listed(Resolver(), cluster(3), (url,))
+        return normalize_peer_urls(Resolver(), cluster(3), (url,))
 
     assert listed("http://etcd-3.example:2380") == ("http://10.0.0.1:2380", "http://10.0.0.3:2380")
     assert listed("http://etcd-3.example:2381") == ("http://etcd-3.example:2381",)
@@ -68,19 +68,19 @@ def test_a_name_with_the_addresses_of_two_members_is_neither_of_them():
 
 def test_a_loopback_address_among_others_is_warned_of():
     """Each member would dial itself; where all are on one machine there is nothing to say."""
-    warned = the("new address", check_join(cluster(3), facts(policy=LOOSE, url="http://127.0.0.1:2380")))
-    assert (warned.kind, "http://127.0.0.1:2380" in warned.text) == ("warn", True)
-    assert "new address" not in [c.name for c in check_join(LOCAL, facts(url="http://127.0.0.1:3380"))]
-    assert "new address" not in [c.name for c in check_join(cluster(3), facts())]
+    warned = the("new address", check_join(cluster(3), context(policy=LOOSE, url="http://127.0.0.1:2380")))
+    assert (warned.kind, "http://127.0.0.1:2380" in warned.message) == ("warn", True)
+    assert "new address" not in [c.name for c in check_join(LOCAL, context(url="http://127.0.0.1:3380"))]
+    assert "new address" not in [c.name for c in check_join(cluster(3), context())]
 
 
 def test_the_port_for_clients_is_warned_of():
     """The join would wait for ever. Where a voter has that port for its peers, it is no mistake."""
     url = "http://10.0.0.9:2379"
-    warned = the("new address", check_join(cluster(3), facts(policy=LOOSE, url=url)))
-    assert (warned.kind, f"{url} has etcd's port for clients" in warned.text) == ("warn", True)
+    warned = the("new address", check_join(cluster(3), context(policy=LOOSE, url=url)))
+    assert (warned.kind, f"{url} has etcd's port for clients" in warned.message) == ("warn", True)
     swapped = Member("1", "etcd-1", ("http://10.0.0.1:2379",), ("http://10.0.0.1:2380",), is_learner=False)
-    assert "new address" not in [c.name for c in check_join(replace(cluster(1), members=(swapped,)), facts(url=url))]
+    assert "new address" not in [c.name for c in check_join(replace(cluster(1), members=(swapped,)), context(url=url))]
 
 
 @pytest.mark.parametrize(
@@ -89,7 +89,7 @@ def test_the_port_for_clients_is_warned_of():
 def test_a_member_with_an_odd_name_stands_in_a_handover_by_its_id(name):
     """Etcd compares URLs only; a name with a line break put LD_PRELOAD into the next member's environment."""
     members = (voter(1), replace(voter(2), name=name), Member("9", "", ("http://10.0.0.9:2380",), (), True))
-    given = handover(members, "9", "etcd-9")
+    given = build_member_env(members, "9", "etcd-9")
     first = "1" if name == "etcd-1" else "etcd-1"
     assert given.initial_cluster == f"{first}=http://10.0.0.1:2380,2=http://10.0.0.2:2380,etcd-9=http://10.0.0.9:2380"
     assert all(value.isprintable() for value in given.env().values())
@@ -99,7 +99,9 @@ def test_a_url_that_no_handover_can_carry_stays_out_of_it():
     """Etcd refuses such a start by itself; a shell would run it."""
     odd = replace(voter(2), peer_urls=("http://$(id):2380", "http://10.0.0.2:2380"))
     new = Member("9", "", ("http://10.0.0.9:2380",), (), True)
-    assert handover((odd, new), "9", "n").initial_cluster == "etcd-2=http://10.0.0.2:2380,n=http://10.0.0.9:2380"
+    assert (
+        build_member_env((odd, new), "9", "n").initial_cluster == "etcd-2=http://10.0.0.2:2380,n=http://10.0.0.9:2380"
+    )
 
 
 GIVEN = {
@@ -116,10 +118,10 @@ GIVEN = {
 )
 def test_a_made_up_handover_is_not_read(field, sign):
     """Wherever the sign is in a value, the error names the field. A good handover is read as it was written."""
-    read = TypeAdapter(Handover).validate_python
-    assert read(GIVEN) == Handover(**GIVEN)
+    read = TypeAdapter(MemberEnv).validate_python
+    assert read(GIVEN) == MemberEnv(**GIVEN)
     value = GIVEN[field]
     for place in range(len(value) + 1):
         with pytest.raises(ValidationError) as refused:
             read({**GIVEN, field: value[:place] + sign + value[place:]})
-        assert explain(refused.value).startswith(f"{field}: ")
+        assert format_validation_error(refused.value).startswith(f"{field}: ")

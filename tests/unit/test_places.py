@@ -8,9 +8,9 @@ import pytest
 from temporalio.api.common.v1 import WorkflowExecution
 from temporalio.api.workflow.v1 import WorkflowExecutionInfo
 
-from memberflow.cli.progress import place_of
+from memberflow.cli.progress import describe_progress
+from memberflow.client.change_status import ChangeStatus
 from memberflow.client.runs import Run
-from memberflow.client.sight import Sight
 from memberflow.membership.model import SyncProgress
 from memberflow.messages.outcomes import Outcome
 from memberflow.messages.views import ChangeView
@@ -22,14 +22,16 @@ BEHIND = "the learner is 900 raft entries behind"
 def syncing(reason, **progress):
     """A join whose learner has started, as one look at it shows it."""
     run = Run(WorkflowExecutionInfo(execution=WorkflowExecution(workflow_id="memberflow:prod:join:n"), status=1))
-    return Sight(run, ChangeView("n joins prod", "sync"), SyncProgress(reason, "replicating", **progress), reason, 1)
+    return ChangeStatus(
+        run, ChangeView("n joins prod", "sync"), SyncProgress(reason, "replicating", **progress), reason, 1
+    )
 
 
 def test_a_change_that_has_ended_waits_for_nothing():
     """Temporal may still show the heartbeat of its last activity."""
     end = Outcome(cluster="prod", member="n", outcome="promoted", workflow_id="w", run_id="r")
     seen = replace(syncing("waiting for etcd's answer"), view=ChangeView("n joins prod", "ended", end=end))
-    assert str(place_of(seen)) == "n joins prod: ended"
+    assert str(describe_progress(seen)) == "n joins prod: ended"
 
 
 @pytest.mark.parametrize(
@@ -43,4 +45,4 @@ def test_a_change_that_has_ended_waits_for_nothing():
 )
 def test_figures_never_replace_a_reason(seen, told):
     """Only while they move, they say enough."""
-    assert str(place_of(seen)) == told
+    assert str(describe_progress(seen)) == told

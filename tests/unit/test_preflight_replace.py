@@ -5,14 +5,14 @@ from __future__ import annotations
 from dataclasses import replace
 
 import pytest
-from made_up_looks import LOOSE, asked, checked, cluster, facts, learner, own_word, the, voter
+from made_up_looks import LOOSE, asked, checked, cluster, context, learner, own_word, the, voter
 
 from memberflow.membership.checks import refusal
-from memberflow.membership.judge_join import judge_add
-from memberflow.membership.judge_removal import judge_removal
+from memberflow.membership.join_rules import evaluate_add
 from memberflow.membership.model import Alarm
 from memberflow.membership.policy import Policy
-from memberflow.membership.preflight import find_members, first_half
+from memberflow.membership.preflight import choose_order, find_members
+from memberflow.membership.removal_rules import evaluate_removal
 
 OLD_URL = "http://10.0.0.3:2380"
 LEARNER = learner("old", "8", "http://10.0.0.8:2380")
@@ -44,8 +44,8 @@ ORDERS = {
         asked(),
         DOWN,
     ),
-    "a member that only this worker cannot reach": (cluster(3, down=("3",), unreached=("3",)), asked(), HEALTHY),
-    "a member of which nothing is known": (cluster(3, down=("3",), unclear=("3",)), asked(), UNCLEAR),
+    "a member that only this worker cannot reach": (cluster(3, down=("3",), up_via_leader=("3",)), asked(), HEALTHY),
+    "a member of which nothing is known": (cluster(3, down=("3",), unknown_voters=("3",)), asked(), UNCLEAR),
     "a healthy member beside a dead one": (cluster(3, down=("2",)), asked(), HEALTHY),
     "a learner": (cluster(3, LEARNER), asked("old"), SLOT),
     "a learner, add-first asked for": (cluster(3, LEARNER), asked("old", order="add-first"), SLOT),
@@ -65,9 +65,9 @@ ORDERS = {
 def test_order(case):
     """Which half comes first, and why? The plan says it in the same words."""
     status, request, expected = ORDERS[case]
-    first = first_half(status, old_of(status, request), request)
+    first = choose_order(status, old_of(status, request), request)
     assert expected == (first.half, first.why)
-    told = [c.verdict.text for c in checked(status, request) if c.name == "order" and c.verdict.kind == "ok"]
+    told = [c.verdict.message for c in checked(status, request) if c.name == "order" and c.verdict.kind == "ok"]
     assert set(told) <= {f"{first.half}: {first.why}"}
 
 
@@ -83,16 +83,16 @@ def test_an_order_that_is_impossible_is_refused(case):
     """Nothing was done; the reason is the one that decides the order."""
     status, request, (_, why) = IMPOSSIBLE[case]
     check = refusal(checked(status, request))
-    assert check.name == "OrderImpossible"
-    assert check.text.endswith(f"can't be replaced add-first: {why}")
+    assert check.code == "OrderImpossible"
+    assert check.message.endswith(f"can't be replaced add-first: {why}")
     assert "--order remove-first" in check.hint
 
 
 def test_an_old_member_by_name_must_not_share_a_peer_url_with_the_new_one():
     """Repeated, it would find the new member under that URL; the ID is nobody else's ever."""
     check = refusal(checked(cluster(3), asked(url=OLD_URL)))
-    assert check.name == "AmbiguousMember"
-    assert "etcd-3 (3) has a peer URL of the new one, and is given by its name" in check.text
+    assert check.code == "AmbiguousMember"
+    assert "etcd-3 (3) has a peer URL of the new one, and is given by its name" in check.message
     assert "give the ID 3" in check.hint
     for wanted in ("3", voter(3)):
         assert refusal(checked(cluster(3), asked("3", url=OLD_URL), wanted=wanted)) is None
@@ -111,10 +111,10 @@ def test_a_removal_that_comes_first_is_judged_at_once():
     for error, (status, policy) in cases.items():
         request = asked(f"etcd-{len(status.members)}", order="remove-first")
         old = old_of(status, request)
-        verdict = judge_removal(status, facts(old.id, policy, returning=True))
+        verdict = evaluate_removal(status, context(old.id, policy, is_replacement_pending=True))
         assert refusal(checked(status, request, policy)) == verdict
-        assert error == verdict.name
-    assert the("removal", checked(cluster(5), remove_first)).text == "etcd-3 (3) can be removed"
+        assert error == verdict.code
+    assert the("removal", checked(cluster(5), remove_first)).message == "etcd-3 (3) can be removed"
 
 
 @pytest.mark.parametrize("status", [cluster(4, LEARNER), cluster(4, down=("2",))], ids=["slot", "down"])
@@ -122,8 +122,10 @@ def test_a_live_member_does_not_go_before_its_successor_can_come(status):
     """The new one has its peer URL, so it would leave first, and the cluster would be one voter short for long."""
     status = replace(status, statuses={**status.statuses, "1": own_word("1", version="3.5.20")})
     check = refusal(checked(status, asked("3", url=OLD_URL)))
-    assert (check.name, "lives and would leave first" in check.text) == ("SuccessorBlocked", True)
-    assert refusal(checked(cluster(4, dissent=("etcd-2",)), asked("3", url=OLD_URL))) is None, "that passes by itself"
+    assert (check.code, "lives and would leave first" in check.message) == ("SuccessorBlocked", True)
+    assert refusal(checked(cluster(4, list_conflicts=("etcd-2",)), asked("3", url=OLD_URL))) is None, (
+        "that passes by itself"
+    )
     dead = cluster(3, down=("3",), statuses={"1": own_word("1", version="3.5.20"), "2": own_word("2")})
     assert refusal(checked(dead, asked("3", url=OLD_URL))) is None
 
@@ -137,12 +139,12 @@ def test_a_removal_that_comes_last_is_told_by_its_spare():
     """The margin after each half; the look of that moment decides about the removal itself."""
     checks = checked(cluster(3))
     assert "removal" not in {c.name for c in checks}
-    assert [c.verdict.text for c in checks if c.name == "spare"] == [
+    assert [c.verdict.message for c in checks if c.name == "spare"] == [
         "3 voters become 4, and 1 may die, as before",
         "3 voters again, and 1 may die, as before",
     ]
     told = [
-        c.verdict.text
+        c.verdict.message
         for c in checked(cluster(4, down=("4",)), asked("etcd-4", order="add-first"))
         if c.name == "spare"
     ]
@@ -152,7 +154,7 @@ def test_a_removal_that_comes_last_is_told_by_its_spare():
 def test_a_removal_that_comes_first_is_no_end():
     """One of three voters is dead: what a replacement is for stands last, and the terminal shows the last one."""
     checks = checked(cluster(3, down=("3",)))
-    assert [c.verdict.text for c in checks if c.name == "spare"] == [
+    assert [c.verdict.message for c in checks if c.name == "spare"] == [
         "3 voters become 2, and 0 may die, as before",
         "3 voters again, and 1 may die instead of 0",
     ]
@@ -169,7 +171,7 @@ def test_a_corrupt_member_goes_first():
     """Nothing may be copied from it; the corrupt member's alarm does not stand in the way of its own replacement."""
     corrupt = {**cluster(3).statuses, "3": own_word("3", alarms=(Alarm("3", "CORRUPT"),))}
     status = cluster(3, statuses=corrupt)
-    assert first_half(status, status.member("3"), asked()).half == "remove-first"
+    assert choose_order(status, status.member("3"), asked()).half == "remove-first"
     assert refusal(checked(status)) is None
     assert refusal(checked(status, asked("etcd-2"))).name == "CorruptAlarm"
 
@@ -200,7 +202,7 @@ def test_the_member_that_comes(case):
     status, request, verdict, evidence = NEWCOMERS[case]
     check = the("join", checked(status, request))
     assert verdict == check.kind
-    assert evidence in check.text
+    assert evidence in check.message
 
 
 def test_corruption_is_not_copied():
@@ -208,4 +210,4 @@ def test_corruption_is_not_copied():
     status = cluster(3, statuses={"1": own_word("1", alarms=[Alarm("2", "CORRUPT")])})
     for request in (asked(order="add-first"), asked(order="remove-first")):
         check = refusal(checked(status, request))
-        assert (check.name, check.text) == ("CorruptAlarm", judge_add(status, facts()).text)
+        assert (check.code, check.message) == ("CorruptAlarm", evaluate_add(status, context()).message)

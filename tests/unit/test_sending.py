@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from made_up_looks import NEW_ID, cluster, facts, learner
+from made_up_looks import NEW_ID, cluster, context, learner
 
-from activities.waits import Sending
+from activities.waits import SnapshotDiagnosis
 from memberflow.membership.model import RaftProgress
 from memberflow.membership.verdicts import Wait
 
@@ -17,7 +17,7 @@ class Leader:
     def __init__(self, failures=0):
         self.failures = failures
 
-    def unsent_snapshots(self, member_id):
+    def failed_snapshot_sends(self, member_id):
         return self.failures
 
 
@@ -28,12 +28,12 @@ def look(state="StateSnapshot"):
 
 def test_a_count_that_grows_is_the_reason():
     """It begins anew with each leader, so an old number is none. It passes once no snapshot fails any more."""
-    sending, leader = Sending(facts(NEW_ID)), Leader(28)
+    sending, leader = SnapshotDiagnosis(context(NEW_ID)), Leader(28)
     assert sending.explain(leader, look(), 0, 0, RECEIVES) == RECEIVES
     leader.failures = 43
     told = sending.explain(leader, look(), 5, 5, RECEIVES)
     assert told.stuck
-    assert told.text == (
+    assert told.message == (
         "the leader failed to send the snapshot 43 times: does etcd-1 reach http://10.0.0.9:2380, also with large "
         "packets (MTU)? Is there room on the disk of etcd-9?"
     )
@@ -43,11 +43,11 @@ def test_a_count_that_grows_is_the_reason():
 
 def test_a_learner_that_ends_in_the_middle():
     """Again and again, minutes apart: most likely systemd, which is told while the next snapshot is on its way."""
-    sending, leader = Sending(facts(NEW_ID)), Leader()
+    sending, leader = SnapshotDiagnosis(context(NEW_ID)), Leader()
     told = {}
     for now in range(0, 300, 5):
         leader.failures = now // 100
-        told[now] = sending.explain(leader, look(), now, now, RECEIVES).text
+        told[now] = sending.explain(leader, look(), now, now, RECEIVES).message
     assert told[100].startswith("the leader failed to send the snapshot once: ")
     assert told[200].startswith("etcd-9 ends in the middle of its snapshot, every 100 s. systemd kills")
     assert "TimeoutStartSec=infinity" in told[295]
@@ -55,8 +55,8 @@ def test_a_learner_that_ends_in_the_middle():
 
 def test_a_path_that_swallows_large_packets():
     """Nothing is counted there, and a slow snapshot looks the same. So it is only said, and the stall clock rests."""
-    sending = Sending(facts(NEW_ID))
+    sending = SnapshotDiagnosis(context(NEW_ID))
     assert sending.explain(Leader(), look(), 59, 59, RECEIVES) == RECEIVES
     told = sending.explain(Leader(), look(), 61, 61, RECEIVES)
-    assert told.text.endswith(": the path from etcd-1 to etcd-9 may swallow large packets (MTU)")
+    assert told.message.endswith(": the path from etcd-1 to etcd-9 may swallow large packets (MTU)")
     assert not told.stuck

@@ -10,10 +10,10 @@ from made_up_looks import cluster
 
 from memberflow.cli.status import summary
 from memberflow.etcd import client
-from memberflow.etcd.client import hear_silent_voters
+from memberflow.etcd.client import classify_unresponsive_voters
 from memberflow.membership.etcd_errors import EtcdError, Kind
 from memberflow.membership.model import Member, RaftProgress
-from memberflow.membership.verdicts import tell_silent
+from memberflow.membership.verdicts import describe_unresponsive_voter
 
 
 class Raft:
@@ -37,8 +37,8 @@ class Raft:
 def heard(raft, status=None, seconds=5.0, **changes):
     """The voters that live, and those that may live."""
     status = replace(status or cluster(3, down=("3",)), **{"progress": raft.progress(), **changes})
-    seen = hear_silent_voters(status, raft.progress, raft.commit, time.monotonic() + seconds)
-    return seen.unreached, seen.unclear
+    seen = classify_unresponsive_voters(status, raft.progress, raft.commit, time.monotonic() + seconds)
+    return seen.up_via_leader, seen.unknown_voters
 
 
 def test_a_voter_whose_log_moves_lives():
@@ -92,8 +92,8 @@ def test_nothing_is_asked_where_every_voter_answers():
     [
         (cluster(3), "One may die."),
         (cluster(3, down=("3",)), "One is down: none more may die."),
-        (cluster(3, down=("2", "3"), unreached=("2",), unclear=("3",)), "Two do not answer: none may die."),
-        (cluster(5, down=("4", "5"), unclear=("5",)), "One is down and one does not answer: none more may die."),
+        (cluster(3, down=("2", "3"), up_via_leader=("2",), unknown_voters=("3",)), "Two do not answer: none may die."),
+        (cluster(5, down=("4", "5"), unknown_voters=("5",)), "One is down and one does not answer: none more may die."),
     ],
 )
 def test_the_first_line_counts_every_voter_that_is_silent(status, told):
@@ -111,7 +111,7 @@ UNSTARTED = Member("b", "", ("http://10.0.0.9:2380",), (), is_learner=False)
             cluster(3, down=("3",)),
             "etcd-3 does not answer: DeadlineExceeded. Start it again, or `memberflow replace prod",
         ),
-        (cluster(3, down=("3",), unreached=("3",)), "etcd-3 does not answer: DeadlineExceeded"),
+        (cluster(3, down=("3",), up_via_leader=("3",)), "etcd-3 does not answer: DeadlineExceeded"),
         (
             cluster(2, UNSTARTED),
             "b was added as a voter, and never started: `memberflow join prod NAME --peer-url http",
@@ -120,6 +120,6 @@ UNSTARTED = Member("b", "", ("http://10.0.0.9:2380",), (), is_learner=False)
 )
 def test_what_a_person_reads_of_a_silent_voter(status, told):
     """Where it is down, with the next command. One that lives needs none."""
-    text = tell_silent("prod", status, status.voters[-1])
+    text = describe_unresponsive_voter("prod", status, status.voters[-1])
     assert text.startswith(told)
     assert ("memberflow" in text) == ("memberflow" in told)

@@ -6,7 +6,7 @@ from datetime import timedelta
 
 import pytest
 
-from workflows import limits
+from workflows import activity_options
 
 WAITS_FOR_A_WORKER = ("LOOK", "WAIT", "WATCH", "ASK", "ACT")
 
@@ -14,7 +14,7 @@ WAITS_FOR_A_WORKER = ("LOOK", "WAIT", "WATCH", "ASK", "ACT")
 @pytest.mark.parametrize("name", WAITS_FOR_A_WORKER)
 def test_a_change_waits_for_a_worker(name):
     """However long one is missing: these limits begin when a worker takes the activity."""
-    config = getattr(limits, name)
+    config = getattr(activity_options, name)
     assert not {"schedule_to_start_timeout", "schedule_to_close_timeout"} & config.keys()
     assert config["start_to_close_timeout"]
 
@@ -22,4 +22,4 @@ def test_a_change_waits_for_a_worker(name):
 @pytest.mark.parametrize("name", ["LOOK", "WAIT", "ASK", "ACT"])
 def test_a_dead_worker_is_noticed_soon(name):
     """The runbook says that its changes go on within some ten seconds."""
-    assert getattr(limits, name)["heartbeat_timeout"] <= timedelta(seconds=10)
+    assert getattr(activity_options, name)["heartbeat_timeout"] <= timedelta(seconds=10)

@@ -9,7 +9,7 @@ from typing import Any
 
 from memberflow.etcd.connection import etcd3
 from memberflow.etcd.stubs import rpc_pb2
-from support.parts.lab import Cluster
+from support.harness.lab import Cluster
 
 PREFIX = "chaos/"
 INTERVAL = 0.05

@@ -6,8 +6,8 @@ from collections.abc import Iterable
 from itertools import groupby, pairwise
 
 from memberflow.local.etcd_cluster import LocalMember, promotes
-from support.parts.lab import Cluster
-from support.parts.relay import Call
+from support.harness.lab import Cluster
+from support.harness.relay import Call
 
 
 class Before:

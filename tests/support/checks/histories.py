@@ -7,7 +7,7 @@ import json
 from collections.abc import Iterator
 from typing import Any
 
-from support.parts.lab import Lab
+from support.harness.lab import Lab
 
 
 def history(lab: Lab, workflow_id: str) -> Iterator[str]:

@@ -8,7 +8,7 @@ from threading import Event, Thread
 from typing import Self
 
 from memberflow.etcd.connection import etcd3
-from support.parts.lab import Cluster
+from support.harness.lab import Cluster
 
 INTERVAL = 1 / 50
 TIMEOUT = 0.5  # of one put: a client's way to the next member when a follower waits for a leader

@@ -9,8 +9,8 @@ from threading import Thread
 from memberflow.local import loopback
 from memberflow.local.etcd_cluster import LocalMember
 from support.faults.troubles import Prepare
-from support.parts.lab import Cluster, Lab, eventually
-from support.parts.relay import Fault
+from support.harness.lab import Cluster, Lab, eventually
+from support.harness.relay import Fault
 
 
 def kill_and_restart(lab: Lab) -> None:

@@ -6,8 +6,8 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 
 from memberflow.local.etcd_cluster import LocalMember, bootstrap
-from support.parts.lab import Cluster, Lab
-from support.parts.relay import Fault
+from support.harness.lab import Cluster, Lab
+from support.harness.relay import Fault
 
 
 @contextmanager

@@ -12,11 +12,11 @@ import sys
 import time
 from collections import Counter
 
-from support.parts.clocks import shifted
-from support.parts.lab import Lab
+from support.harness.clocks import shifted
+from support.harness.lab import Lab
 from tools.chaos.course import Row, run_step
 from tools.chaos.drawing import Step, draw
-from tools.chaos.world import CLOCKS, World
+from tools.chaos.world import TIMEOUTS, World
 from tools.laboratory import laboratory
 
 HEADS = ("#", "change", "trouble", "operator", "outcome", "seconds", "longest write gap", "broken promises")
@@ -63,12 +63,12 @@ def run_steps(lab: Lab, seed: int, changes: int) -> list[Row]:
 
 def print_summary(seed: int, rows: list[Row]) -> None:
     """One row for the whole run."""
-    verbs = Counter(row.change.split()[0] for row in rows)
+    operations = Counter(row.change.split()[0] for row in rows)
     ends = Counter(outcome for row in rows for outcome in row.outcome.split())
     print("\nseed, joins, removals, replacements, ends, longest write gap, broken promises:")
     print_row(
         seed,
-        *(verbs[verb] for verb in ("join", "remove", "replace")),
+        *(operations[operation] for operation in ("join", "remove", "replace")),
         ", ".join(f"{count} {outcome}" for outcome, count in ends.most_common()),
         f"{max(row.gap for row in rows):.1f} s",
         sum(len(row.broken) for row in rows) or "none",
@@ -81,7 +81,7 @@ def main() -> int:
     parser.add_argument("--changes", type=int, required=True)
     options = parser.parse_args()
     began = time.monotonic()
-    with laboratory("chaos", end_timeout=30.0, env=shifted(CLOCKS[0])) as lab:
+    with laboratory("chaos", end_timeout=30.0, env=shifted(TIMEOUTS[0])) as lab:
         rows = run_steps(lab, options.seed, options.changes)
     bad = sum(bool(row.broken) for row in rows)
     print_summary(options.seed, rows)

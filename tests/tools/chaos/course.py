@@ -9,15 +9,15 @@ from typing import Any
 from memberflow.local.etcd_cluster import LocalMember
 from memberflow.messages.ids import change_id
 from support.checks.puts import ELECTION
-from support.parts.lab import Command, Ended, Join, eventually
-from tools.chaos.drawing import LEAST, Step, Verb
+from support.harness.lab import Command, Ended, Join, eventually
+from tools.chaos.drawing import LEAST, Operation, Step
 from tools.chaos.orders import ORDERS, PATIENCE, give_orders
 from tools.chaos.promises import Reported, at_once, violations
 from tools.chaos.troubles import TROUBLES, Blow
 from tools.chaos.world import World
 
 # Temporal or the worker is out of reach, or the workflow was terminated or deleted: an operator starts it again.
-OUT_OF_REACH = 3
+UNAVAILABLE = 3
 ENDED_FROM_OUTSIDE = "ended from outside"
 TRIES = 5
 # Seconds that writers may wait beside the trouble's own outage: a removed leader's election on a busy machine.
@@ -43,7 +43,7 @@ class Change:
     """A change under way: its command, and the members that come and go."""
 
     world: World
-    verb: Verb
+    operation: Operation
     new: LocalMember | None
     old: LocalMember | None
     old_id: str
@@ -63,7 +63,7 @@ class Change:
 
     @property
     def workflow_id(self) -> str:
-        return change_id(self.world.cluster.name, self.verb, self.new.name if self.new else self.old_id)
+        return change_id(self.world.cluster.name, self.operation, self.new.name if self.new else self.old_id)
 
     def go_on(self) -> bool:
         """Does what its operator does next; false once it has ended."""
@@ -72,7 +72,7 @@ class Change:
         if self.command.is_running():
             return True
         end = self.end or self.command.wait()
-        if (end.code == OUT_OF_REACH or ENDED_FROM_OUTSIDE in end.stdout) and self.tries < TRIES:
+        if (end.code == UNAVAILABLE or ENDED_FROM_OUTSIDE in end.stdout) and self.tries < TRIES:
             self.tries += 1
             self.start()
             return True
@@ -102,7 +102,7 @@ def run_step(world: World, step: Step) -> Row:
     changes = [change]
     if step.in_line:
         changes.append(another(world, change, voters))
-    row = Row(f"{change.verb} {step.target if change.old else ''}".strip(), describe(step, change))
+    row = Row(f"{change.operation} {step.target if change.old else ''}".strip(), describe(step, change))
     try:
         _run(world, step, changes, row)
         _judge(world, step, changes, row, since, len(voters))
@@ -113,13 +113,13 @@ def run_step(world: World, step: Step) -> Row:
 
 
 def make_change(world: World, step: Step, voters: list[LocalMember]) -> Change:
-    cluster, verb = world.cluster, step.verb(len(voters))
-    new = None if verb == "remove" else cluster.new_member()
-    old = None if verb == "join" else pick(world, step, voters)
+    cluster, operation = world.cluster, step.operation(len(voters))
+    new = None if operation == "remove" else cluster.new_member()
+    old = None if operation == "join" else pick(world, step, voters)
     old_id = cluster.id_of(old) if old else ""
     if old and step.target == "dead":
         old.kill()
-    return Change(world, verb, new, old, old_id, step.starts)
+    return Change(world, operation, new, old, old_id, step.starts)
 
 
 def another(world: World, change: Change, voters: list[LocalMember]) -> Change:
@@ -141,7 +141,7 @@ def pick(world: World, step: Step, voters: list[LocalMember]) -> LocalMember:
 def describe(step: Step, change: Change) -> str:
     text = step.trouble
     if "at the call" in text or text.startswith(("answer", "refused", "call")):
-        text += f" ({step.act(change.verb)})"
+        text += f" ({step.act(change.operation)})"
     if change.new and not step.starts:
         text += ", never started"
     return text
@@ -151,11 +151,11 @@ def _run(world: World, step: Step, changes: list[Change], row: Row) -> None:
     began = time.monotonic()
     world.writes.take_gap()
     change = changes[0]
-    blow = Blow(step.act(change.verb), step.moment, step.seconds)
+    blow = Blow(step.act(change.operation), step.moment, step.seconds)
     TROUBLES[step.trouble].prepare(world, blow)
     change.start()
     for other in changes[1:]:
-        eventually(lambda: world.has_turn(change.workflow_id) or not change.command.is_running(), "a turn", PATIENCE)
+        eventually(lambda: world.holds_lock(change.workflow_id) or not change.command.is_running(), "a turn", PATIENCE)
         other.start()
     if step.order:
         world.later(step.after or 0.0, lambda: give_orders(world, step, changes, row))

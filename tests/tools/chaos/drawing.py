@@ -10,7 +10,7 @@ from typing import Literal
 from tools.chaos.orders import ORDERS
 from tools.chaos.troubles import TROUBLES
 
-Verb = Literal["join", "remove", "replace"]
+Operation = Literal["join", "remove", "replace"]
 Target = Literal["leader", "follower", "dead"]
 
 # A frozen receiver, which may bring a call's effect after the change's end, comes more often than the rest.
@@ -18,7 +18,7 @@ WEIGHTED = (*TROUBLES, *["receiver frozen at the call"] * 3)
 # Most orders come as a call is under way that takes effect late. Another change that acts too early is beside it then.
 LATE = ("receiver frozen at the call", "call delayed")
 LEAST, MOST = 3, 5  # voters between changes, where the changes before did not end otherwise
-ACTS: dict[Verb, tuple[str, ...]] = {
+ACTS: dict[Operation, tuple[str, ...]] = {
     "join": ("MemberAdd", "MemberPromote"),
     "remove": ("MemberRemove", "MoveLeader"),
     "replace": ("MemberAdd", "MemberPromote", "MemberRemove"),
@@ -31,11 +31,11 @@ class Step:
 
     number: int
     #: The kinds of change in the order of preference; the cluster's size decides which is possible.
-    verbs: tuple[Verb, ...]
+    operations: tuple[Operation, ...]
     target: Target
     trouble: str
     #: The call that the trouble comes with.
-    acts: dict[Verb, str]
+    acts: dict[Operation, str]
     moment: Literal["arrives", "answered"]
     #: How long the trouble lasts.
     seconds: float
@@ -48,30 +48,30 @@ class Step:
     #: Whether the operator starts the new member.
     starts: bool
 
-    def verb(self, voters: int) -> Verb:
+    def operation(self, voters: int) -> Operation:
         """The first kind that keeps the cluster between its least and its most voters."""
         possible = {"join": voters < MOST, "remove": voters > LEAST, "replace": voters >= LEAST}
-        return next(verb for verb in self.verbs if possible[verb])
+        return next(operation for operation in self.operations if possible[operation])
 
-    def act(self, verb: Verb) -> str:
+    def act(self, operation: Operation) -> str:
         """Only a leader hands its leadership over."""
-        act = self.acts[verb]
+        act = self.acts[operation]
         return "MemberRemove" if act == "MoveLeader" and self.target != "leader" else act
 
 
 def draw(seed: int, changes: int) -> Iterator[Step]:
     random = Random(seed)
     for number in range(1, changes + 1):
-        verbs: list[Verb] = ["join", "remove", "replace"]
-        random.shuffle(verbs)
+        operations: list[Operation] = ["join", "remove", "replace"]
+        random.shuffle(operations)
         order = random.choice(("", *[random.choice(list(ORDERS))] * 2))
         is_late = bool(order) and random.random() < 0.7
         yield Step(
             number=number,
-            verbs=tuple(verbs),
+            operations=tuple(operations),
             target=random.choice(("leader", "follower", "follower", "dead")),
             trouble=random.choice(LATE if is_late else WEIGHTED),
-            acts={verb: random.choice(ACTS[verb]) for verb in ACTS},
+            acts={operation: random.choice(ACTS[operation]) for operation in ACTS},
             moment="arrives" if is_late else random.choice(("arrives", "answered")),
             seconds=round(random.uniform(6 if is_late else 1, 12), 1),
             order=order,

@@ -6,7 +6,7 @@ import time
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
-from support.parts.lab import eventually
+from support.harness.lab import eventually
 
 if TYPE_CHECKING:
     from tools.chaos.course import Change, Row
@@ -45,16 +45,16 @@ def give_orders(world: World, step: Step, changes: list[Change], row: Row) -> No
     change = changes[0] if step.after is None else changes[step.number % len(changes)]
 
     def is_taken(order: str) -> bool:
-        verb, whose = order.split()
-        workflow_id = world.cluster.turn_id if whose == "turn" else change.workflow_id
+        operation, whose = order.split()
+        workflow_id = world.cluster.lock_id if whose == "lock" else change.workflow_id
         with suppress(AssertionError):
-            world.lab.temporal("workflow", verb, "--workflow-id", workflow_id, *_ARGUMENTS.get(verb, ()))
+            world.lab.temporal("workflow", operation, "--workflow-id", workflow_id, *_ARGUMENTS.get(operation, ()))
             row.operator += f"{', ' if row.operator else ''}{order}"
             return True
         return False
 
     if step.after is None:
-        act = step.act(change.verb)
+        act = step.act(change.operation)
         eventually(lambda: change.end or act in {call.method for call in world.calls()}, f"the {act}", PATIENCE, 0.05)
     for order in ORDERS[step.order]:
         if order == "wait":

@@ -8,7 +8,7 @@ from itertools import combinations
 from typing import Any
 
 from memberflow.local.etcd_cluster import LocalMember
-from support.parts.relay import Call
+from support.harness.relay import Call
 
 DONE = ("promoted", "already-voter", "removed", "already-removed", "replaced")
 UNDONE = ("cancelled", "rolled-back", "refused")

@@ -8,8 +8,8 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from memberflow.local.etcd_cluster import LocalMember
-from support.parts.lab import once
-from support.parts.relay import Fault
+from support.harness.lab import once
+from support.harness.relay import Fault
 
 if TYPE_CHECKING:
     from tools.chaos.world import World

@@ -13,17 +13,17 @@ from temporalio.service import RPCError
 
 from memberflow.local.etcd_cluster import LocalMember
 from support.checks.acknowledged import Writes
-from support.parts.clocks import shifted
-from support.parts.lab import Lab, eventually
-from support.parts.relay import Call
-from support.parts.worker_process import WorkerProcess
+from support.harness.clocks import shifted
+from support.harness.lab import Lab, eventually
+from support.harness.relay import Call
+from support.harness.worker_process import WorkerProcess
 from tools.chaos.promises import Members
 
 # Seconds from a worker's end to its next start. (The unit file has 5; less makes more of the machine's time.)
 RESTART = 1.0
 # The workers' clocks, in turns, beside the right one of Temporal and of the commands.
-CLOCKS = ("+20m", "-10m")
-POLICY = {"start_timeout": "20s", "stall_timeout": "20s", "join_timeout": "60s"}
+TIMEOUTS = ("+20m", "-10m")
+POLICY = {"start_timeout": "20s", "stall_timeout": "20s", "change_timeout": "60s"}
 
 
 class World:
@@ -42,7 +42,7 @@ class World:
         self._restarting = Lock()
         self._frozen_workers: list[WorkerProcess] = []
         self._killed: list[LocalMember] = []
-        self._clocks = cycle(reversed(CLOCKS))
+        self._clocks = cycle(reversed(TIMEOUTS))
         self._is_open = True
         Thread(target=self._supervise, daemon=True).start()
 
@@ -105,10 +105,10 @@ class World:
         """All calls since the last change, also those that have not reached their member yet."""
         return [call for relay in self.cluster.relays.values() for call in relay.calls]
 
-    def has_turn(self, workflow_id: str) -> bool:
+    def holds_lock(self, workflow_id: str) -> bool:
         """Whether this change has the turn, or had it last."""
         try:
-            turn = self.lab.describe(self.cluster.turn_id)["workflowExecutionInfo"]
+            turn = self.lab.describe(self.cluster.lock_id)["workflowExecutionInfo"]
         except RPCError:  # there was none yet
             return False
         return bool(turn["parentExecution"]["workflowId"] == workflow_id)

@@ -10,8 +10,8 @@ from __future__ import annotations
 import argparse
 import sys
 
-from support.parts.etcd_versions import MINORS, newest
-from support.parts.lab import Lab
+from support.harness.etcd_versions import MINORS, newest
+from support.harness.lab import Lab
 from tools.laboratory import laboratory
 from tools.versions.courses import COURSES, MIXES, TOO_OLD, Mix, build, refused_by_etcd, took
 

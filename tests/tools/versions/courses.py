@@ -8,9 +8,9 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from memberflow.etcd.stubs import rpc_pb2
-from support.parts.etcd_versions import newest
-from support.parts.lab import LOOSE, Cluster, Ended, Lab, LocalMember, eventually, follower
-from support.parts.relay import Fault
+from support.harness.etcd_versions import newest
+from support.harness.lab import LOOSE, Cluster, Ended, Lab, LocalMember, eventually, follower
+from support.harness.relay import Fault
 
 
 @dataclass(frozen=True)
@@ -20,18 +20,18 @@ class Mix:
     #: The minor versions of the voters.
     voters: tuple[str, str, str]
     #: The minor version of each new member.
-    newcomer: str
+    new_member: str
     #: The minor version of the voter that leads at first.
     leader: str
 
     def __str__(self) -> str:
         voters = " ".join(f"**{v}**" if at == self.voters.index(self.leader) else v for at, v in enumerate(self.voters))
-        return f"{voters} ← {self.newcomer}"
+        return f"{voters} ← {self.new_member}"
 
     @property
     def name(self) -> str:
         """The name of a test's row."""
-        return f"{'+'.join(self.voters)} led by {self.leader} takes {self.newcomer}"
+        return f"{'+'.join(self.voters)} led by {self.leader} takes {self.new_member}"
 
 
 def _alone(version: str) -> Mix:
@@ -94,7 +94,7 @@ def _let_lead(cluster: Cluster, binary: Path) -> None:
 def join(cluster: Cluster, mix: Mix) -> Ended:
     """The answer to the promote is lost."""
     cluster.inject(Fault("MemberPromote", "lose"))
-    change = cluster.join(cluster.new_member(binary=newest(mix.newcomer)))
+    change = cluster.join(cluster.new_member(binary=newest(mix.new_member)))
     change.start_member()
     end = change.wait()
     expect(end, 0, "promoted")
@@ -106,7 +106,7 @@ def join(cluster: Cluster, mix: Mix) -> Ended:
 
 def cancelled_join(cluster: Cluster, mix: Mix) -> Ended:
     """A learner that has caught up is taken back."""
-    change = cluster.join(cluster.new_member(binary=newest(mix.newcomer)), "--hold-before", "promote")
+    change = cluster.join(cluster.new_member(binary=newest(mix.new_member)), "--hold-before", "promote")
     change.start_member()
     lab, workflow_id = cluster.lab, cluster.workflow_id(change.new)
     eventually(lambda: lab.held(workflow_id), "the join to be held", 60)
@@ -121,7 +121,7 @@ def refused_by_etcd(cluster: Cluster, mix: Mix) -> str:
     """A newcomer that is older than the cluster's version ends at once, and its join is rolled back in time."""
     timeout = "10s"
     cluster.policy = {**LOOSE, "start_timeout": timeout}
-    change = cluster.join(cluster.new_member(binary=newest(mix.newcomer)))
+    change = cluster.join(cluster.new_member(binary=newest(mix.new_member)))
     change.start_member()
     expect(change.wait(), 1, "rolled-back")
     assert set(cluster.roles().values()) == {"voter"}, cluster.roles()
@@ -141,7 +141,7 @@ def replace_dead(cluster: Cluster, mix: Mix) -> Ended:
 
 
 def _replaced(cluster: Cluster, mix: Mix, old: LocalMember) -> Ended:
-    change = cluster.replace(old.name, cluster.new_member(binary=newest(mix.newcomer)))
+    change = cluster.replace(old.name, cluster.new_member(binary=newest(mix.new_member)))
     change.start_member()
     end = change.wait()
     expect(end, 0, "replaced")

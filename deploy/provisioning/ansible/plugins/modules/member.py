@@ -174,8 +174,8 @@ def main() -> None:
         fail(module, "; ".join(answer["warnings"]), answer=answer)
     more = {}
     if answer["outcome"] == "added":
-        verb = answer["workflow_id"].split(":")[2]  # a join attaches to a replacement that runs
-        more["handover"] = ask(module, "env", params["cluster"], params["name"], "--verb", verb)
+        operation = answer["workflow_id"].split(":")[2]  # a join attaches to a replacement that runs
+        more["member_env"] = ask(module, "env", params["cluster"], params["name"], "--operation", operation)
     changed = answer["outcome"] not in ("already-voter", "already-removed")
     module.exit_json(changed=changed, outcome=answer["outcome"], diff=diff, **more)
 

@@ -1,0 +1,144 @@
+"""
+Stable reason codes for waits and warnings.
+
+The codes appear in `--json` output and in the `progress` query, and `docs/reference.md` is generated from the comments
+below. Refusals and failures have their own codes in `failures.py`.
+"""
+
+from __future__ import annotations
+
+from enum import StrEnum
+
+
+class Code(StrEnum):
+    """Why a change is waiting, or what a warning is about."""
+
+    # ---- Cluster health ----
+
+    #: The cluster has no leader.
+    NO_LEADER = "NoLeader"
+    #: The leader does not respond to the worker.
+    LEADER_UNRESPONSIVE = "LeaderUnresponsive"
+    #: No member has reported its status.
+    NO_MEMBER_STATUS = "NoMemberStatus"
+    #: The voters disagree about the member list.
+    MEMBER_LISTS_DIFFER = "MemberListsDiffer"
+    #: At least one voter is down.
+    VOTER_DOWN = "VoterDown"
+    #: The worker cannot reach a voter that is, or may be, running.
+    VOTER_UNREACHABLE = "VoterUnreachable"
+    #: Some members cannot connect to each other's peer URLs.
+    PEERS_DISCONNECTED = "PeersDisconnected"
+    #: Peer connectivity could not be checked, because a member's `/metrics` is unavailable.
+    PEER_CONNECTIVITY_UNKNOWN = "PeerConnectivityUnknown"
+    #: Some members use http peer URLs while others use https.
+    MIXED_PEER_SCHEMES = "MixedPeerSchemes"
+    #: etcd lists a member that was removed earlier (etcd#20967).
+    ZOMBIE_LISTED = "ZombieListed"
+    #: The cluster has a learner that this change did not add and the policy does not list.
+    FOREIGN_LEARNER_PRESENT = "ForeignLearnerPresent"
+    #: An alarm is active, so the cluster rejects writes.
+    ALARM_ACTIVE = "AlarmActive"
+    #: The database is close to its quota.
+    DATABASE_NEARLY_FULL = "DatabaseNearlyFull"
+    #: Members run different minor versions, or a version with known membership bugs.
+    VERSION_RISK = "VersionRisk"
+    #: A promotion on this etcd version would break a later upgrade to 3.6.
+    UPGRADE_RISK = "UpgradeRisk"
+
+    # ---- The request ----
+
+    #: The new member's peer URL is probably wrong: a loopback address, or etcd's client port.
+    SUSPICIOUS_PEER_URL = "SuspiciousPeerURL"
+    #: The member is already in the cluster under a different name.
+    NAME_MISMATCH = "NameMismatch"
+    #: It cannot be determined whether the old member is running.
+    OLD_MEMBER_STATE_UNKNOWN = "OldMemberStateUnknown"
+    #: Another open change is removing the member, or may be.
+    REMOVAL_PENDING = "RemovalPending"
+
+    # ---- The new member ----
+
+    #: The learner has been added, and its etcd process has not started yet.
+    MEMBER_NOT_STARTED = "MemberNotStarted"
+    #: The member should have started by now. The message gives the likely cause.
+    MEMBER_START_OVERDUE = "MemberStartOverdue"
+    #: The member was added as a voter and has never started, so it counts toward quorum without voting.
+    VOTER_NEVER_STARTED = "VoterNeverStarted"
+    #: The learner is receiving a snapshot from the leader.
+    RECEIVING_SNAPSHOT = "ReceivingSnapshot"
+    #: The snapshot is taking longer than its size explains.
+    SNAPSHOT_SLOW = "SnapshotSlow"
+    #: The leader fails to send the snapshot.
+    SNAPSHOT_FAILING = "SnapshotFailing"
+    #: The learner is catching up with the leader's log.
+    CATCHING_UP = "CatchingUp"
+    #: The learner replicates from the leader, and its client port does not respond yet.
+    AWAITING_CLIENT_PORT = "AwaitingClientPort"
+    #: The leader is not replicating to the learner.
+    NOT_REPLICATING = "NotReplicating"
+    #: The learner has only just started, and it is not yet known whether the voters can connect to it.
+    AWAITING_PEER_CONNECTIONS = "AwaitingPeerConnections"
+    #: The new member's backend quota is lower than the voters'.
+    QUOTA_TOO_LOW = "QuotaTooLow"
+    #: The new member runs an older etcd version than the voters.
+    VERSION_TOO_OLD = "VersionTooOld"
+    #: The new member advertises a client URL that clients cannot use.
+    CLIENT_URL_UNUSABLE = "ClientURLUnusable"
+    #: Promoting the learner now would lower the failure tolerance.
+    PROMOTION_UNSAFE = "PromotionUnsafe"
+
+    # ---- The progress of a change ----
+
+    #: A status check or the preflight is running.
+    CHECKING_STATUS = "CheckingStatus"
+    #: Status checks are failing, and are being retried.
+    STATUS_CHECK_FAILING = "StatusCheckFailing"
+    #: Another change holds the cluster lock.
+    QUEUED = "Queued"
+    #: The cluster lock is in its grace period, because its last holder was terminated.
+    LOCK_GRACE_PERIOD = "LockGracePeriod"
+    #: The change, or the cluster lock, is paused in Temporal.
+    PAUSED = "Paused"
+    #: The change is waiting for another change to finish.
+    AWAITING_OTHER_CHANGE = "AwaitingOtherChange"
+    #: The change is waiting for `memberflow resume`.
+    AWAITING_APPROVAL = "AwaitingApproval"
+    #: No healthy voter can take over leadership.
+    NO_TRANSFEREE = "NoTransferee"
+    #: A request had no effect, or a refusal may be transient. The step is retried after a backoff.
+    RETRYING = "Retrying"
+    #: A request without a response may still take effect.
+    REQUEST_IN_DOUBT = "RequestInDoubt"
+    #: The request took effect, and not every member has confirmed it yet.
+    AWAITING_CONFIRMATION = "AwaitingConfirmation"
+    #: No worker has picked up the next task.
+    AWAITING_WORKER = "AwaitingWorker"
+    #: Temporal's visibility store is unavailable or lagging.
+    VISIBILITY_UNAVAILABLE = "VisibilityUnavailable"
+
+    # ---- What happened during a change ----
+
+    #: The response to a request was lost, and a status check showed that it took effect.
+    RESPONSE_LOST = "ResponseLost"
+    #: The step took effect, but it could not be confirmed.
+    NOT_VERIFIED = "NotVerified"
+    #: Another client, or an earlier run, performed the step.
+    DONE_BY_OTHERS = "DoneByOthers"
+    #: The change was cancelled or timed out after the step had already taken effect.
+    TOO_LATE_TO_ROLL_BACK = "TooLateToRollBack"
+    #: The NOSPACE alarm of a removed member was disarmed.
+    ALARM_DISARMED = "AlarmDisarmed"
+
+    # ---- Configuration ----
+
+    #: The `endpoints` in the clusters file are out of date, or will be after this change.
+    ENDPOINTS_STALE = "EndpointsStale"
+    #: The clusters file has an error, and its last valid version is in use.
+    CONFIGURATION_INVALID = "ConfigurationInvalid"
+    #: A certificate has expired or expires within 30 days.
+    CERTIFICATE_EXPIRING = "CertificateExpiring"
+    #: A certificate, key or password file is unusable or insecure.
+    CREDENTIALS_PROBLEM = "CredentialsProblem"
+    #: A clock differs from Temporal's by more than ten seconds.
+    CLOCK_SKEW = "ClockSkew"

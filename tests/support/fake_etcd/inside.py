@@ -1,0 +1,27 @@
+"""Activities as a change of this service runs them, without a server."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from temporalio.testing import ActivityEnvironment
+
+from memberflow.messages.ids import WORKFLOW_TYPES, change_id
+from memberflow.messages.requests import Operation
+
+RUN_ID = "a-run"
+
+
+def inside(
+    activity: str, operation: Operation = "join", cluster: str = "prod", member: str = "etcd-4"
+) -> ActivityEnvironment:
+    """An environment in which the named activity runs for a change."""
+    environment = ActivityEnvironment()
+    environment.info = replace(
+        environment.info,
+        activity_type=activity,
+        workflow_type=WORKFLOW_TYPES[operation],
+        workflow_id=change_id(cluster, operation, member),
+        workflow_run_id=RUN_ID,
+    )
+    return environment
