@@ -1,1 +1,1 @@
-"""The activities: all that reads or changes a cluster, or asks Temporal. They call etcd by `membership.etcd`."""
+"""Temporal activities: all I/O with etcd and Temporal. They reach etcd through the `membership.etcd` protocol."""

@@ -1,4 +1,4 @@
-"""ApplyActivities state: compares a cluster with the list of an apply, and follows the changes on the way there."""
+"""The activity behind `apply`: compare a cluster with its desired members and plan the remaining changes."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from temporalio import activity
 from activities.clusters_file import Clusters
 from activities.failures import as_application_errors
 from activities.heartbeat import heartbeating
-from activities.past_changes import check_cluster_status
+from activities.past_changes import check_status_and_identity
 from activities.peer_urls import check_url_spelling, normalize_peer_urls
 from activities.preflight import check_operation, with_recheck
 from activities.status_checks import is_fatal_at_first_check
@@ -18,6 +18,7 @@ from activities.temporal_client import TemporalClient
 from memberflow.client.changes import pending_removal, read_lock
 from memberflow.membership.allow import Allow, check_allowed
 from memberflow.membership.checks import Check, check_cluster, check_endpoints_after_apply, refusal
+from memberflow.membership.codes import Code
 from memberflow.membership.desired_state import ChangePlan, compare
 from memberflow.membership.errors import MemberflowError
 from memberflow.membership.etcd import Etcd
@@ -32,135 +33,145 @@ from memberflow.messages.apply import ApplyRequest, CompareInput, CompareResult,
 from memberflow.messages.ids import describe_change
 from memberflow.messages.lock import LockState
 
+_CHECK_NAME = "list"
+
 
 class ApplyActivities:
-    """The looks of an apply. They change nothing."""
+    """The read-only activities of an apply."""
 
     def __init__(self, clusters: Clusters, temporal: TemporalClient) -> None:
         self._clusters = clusters
         self._temporal = temporal
 
     @activity.defn(no_thread_cancel_exception=True)
-    def compare_members(self, question: CompareInput) -> CompareResult:
-        """One look, and the changes that are left by the policy of this worker's clusters file."""
-        with (
-            as_application_errors(is_final=lambda error: not question.cluster_id and is_fatal_at_first_check(error)),
-            heartbeating(),
-        ):
-            return with_recheck(lambda: self._compare(question))
+    def compare_members(self, compare_input: CompareInput) -> CompareResult:
+        """Check the cluster's status and plan the remaining changes, using the policy in the worker's clusters file."""
+        is_first = not compare_input.cluster_id
+        with as_application_errors(is_final=lambda error: is_first and is_fatal_at_first_check(error)), heartbeating():
+            return with_recheck(lambda: self._compare(compare_input))
 
-    def _compare(self, question: CompareInput) -> CompareResult:
-        request, name = question.request, question.cluster
-        instead = "Without --prune, no member leaves, and no answer is needed" if request.prune else ""
-        etcd, status, strange = check_cluster_status(question, self._clusters, self._temporal, lambda _: instead)
-        spelled = [normalize_peer_urls(etcd, status, each.peer_urls) for each in request.members]
-        members = [m.model_copy(update={"peer_urls": urls}) for m, urls in zip(request.members, spelled, strict=True)]
-        policy = self._clusters.policy(name)
-        way = compare(status, members, policy, prune=request.prune)
-        wait = wait_if_unstable(status) if way.steps else self._why_not_reached(name, status, members)
-        ahead: tuple[Check, ...] = ()
-        if way.steps and not question.cluster_id:
-            listed = request.model_copy(update={"members": tuple(members)})
-            ahead = check_plan(etcd.with_peer_connectivity(status), way, listed, policy)
+    def _compare(self, compare_input: CompareInput) -> CompareResult:
+        request, cluster = compare_input.request, compare_input.cluster
+        workaround = "without --prune, no member is removed and this lookup is not required" if request.prune else None
+        etcd, status, identity_checks = check_status_and_identity(
+            compare_input, self._clusters, self._temporal, lambda _: workaround
+        )
+        members = [
+            member.model_copy(update={"peer_urls": normalize_peer_urls(etcd, status, member.peer_urls)})
+            for member in request.members
+        ]
+        policy = self._clusters.policy(cluster)
+        plan = compare(status, members, policy, prune=request.prune)
+        wait = wait_if_unstable(status) if plan.steps else self._wait_if_removal_pending(cluster, status, members)
+        plan_checks: tuple[Check, ...] = ()
+        if plan.steps and not compare_input.cluster_id:
+            normalized_request = request.model_copy(update={"members": tuple(members)})
+            plan_checks = check_plan(etcd.with_peer_connectivity(status), plan, normalized_request, policy)
         checks = (
-            *strange,
+            *identity_checks,
             *check_cluster(status),
-            *way.checks,
+            *plan.checks,
             *(
-                c
-                for m, urls in zip(request.members, spelled, strict=True)
-                for c in check_url_spelling(m.name, m.peer_urls, urls)
+                check
+                for requested, normalized in zip(request.members, members, strict=True)
+                for check in check_url_spelling(requested.name, requested.peer_urls, normalized.peer_urls)
             ),
-            *_check_new(etcd, status, way, members, self._clusters.allow(name)),
-            *_not_allowed(request, way, self._clusters.allow(name)),
-            *ahead,
-            *check_endpoints_after_apply(status, self._clusters.endpoints(name), {step.old for step in way.steps}),
+            *_check_new_members_are_distinct(etcd, status, plan, members, self._clusters.allow(cluster)),
+            *_check_plan_allowed(request, plan, self._clusters.allow(cluster)),
+            *plan_checks,
+            *check_endpoints_after_apply(status, self._clusters.endpoints(cluster), {step.old for step in plan.steps}),
         )
         return CompareResult(
-            way.steps,
+            plan.steps,
             checks,
             status.cluster_id,
             tuple(sorted(member.name or member.id for member in status.voters)),
             status.voter_urls,
-            wait.message if wait else "",
+            wait,
         )
 
-    def _why_not_reached(self, cluster: str, status: ClusterStatus, members: Iterable[DesiredMember]) -> Wait | None:
-        """A Wait where a listed member is about to leave, since its removal is open. None: no such removal is open."""
+    def _wait_if_removal_pending(
+        self, cluster: str, status: ClusterStatus, members: Iterable[DesiredMember]
+    ) -> Wait | None:
+        """Return a Wait if an open change is removing one of the desired members, or may be. Otherwise return None."""
         client = self._temporal.client
         lock = self._temporal.call_or_default(read_lock(client, cluster), LockState())
         if lock.is_free:
             return None
-        for member in (found for each in members for found in status.with_peer_urls(each.peer_urls)):
+        for member in (current for desired in members for current in status.with_peer_urls(desired.peer_urls)):
             removal = self._temporal.call_or_default(pending_removal(client, cluster, member, lock.holder), None)
             if removal is None:
-                return Wait("Temporal's list of changes, which is late")
+                return Wait("waiting for Temporal's visibility store to catch up", code=Code.VISIBILITY_UNAVAILABLE)
             if removal:
-                return Wait(f"{describe_change(removal)}, which is under way")
+                return Wait(f"waiting for {describe_change(removal)} to finish", code=Code.AWAITING_OTHER_CHANGE)
         return None
 
 
-def check_plan(status: ClusterStatus, way: ChangePlan, request: ApplyRequest, policy: Policy) -> tuple[Check, ...]:
+def check_plan(status: ClusterStatus, plan: ChangePlan, request: ApplyRequest, policy: Policy) -> tuple[Check, ...]:
     """
-    The refusal of the first change that could not go through, so that no apply stops in its middle for it.
+    Simulate the plan and return the refusal of the first change that would fail its preflight, if any.
 
-    `status`: the look before the first change. Each change before the refused one counts as made, and its new voter as
-    alive.
+    This makes an apply fail up front instead of halfway through. `status` is the cluster's status before the first
+    change. The simulation assumes that each earlier change succeeds and that its new voter is healthy.
     """
-    for step in way.steps:
-        change, old = request.change(step), status.member(step.old)
+    for step in plan.steps:
+        change, old_member = request.change(step), status.member(step.old)
         context = StepContext(
             request.cluster, status.cluster_id, change.subject, policy, change.requested_change.peer_urls
         )
-        if refused := refusal(check_operation(status, context, change, old)):
-            return (Check("list", replace(refused, message=f"{step.what}: {refused.message}")),)
-        joined = status.with_peer_urls(context.peer_urls)
+        if refused := refusal(check_operation(status, context, change, old_member)):
+            return (Check(_CHECK_NAME, replace(refused, message=f"{step.what}: {refused.message}")),)
+        already_added = status.with_peer_urls(context.peer_urls)
         status = status.without(step.old)
         if context.peer_urls:
-            status = status.with_voter(joined[0].id if joined else step.member)
+            status = status.with_voter(already_added[0].id if already_added else step.member)
     return ()
 
 
-def _check_new(
-    etcd: Etcd, status: ClusterStatus, way: ChangePlan, members: Iterable[DesiredMember], allow: Allow
+def _check_new_members_are_distinct(
+    etcd: Etcd, status: ClusterStatus, plan: ChangePlan, members: Iterable[DesiredMember], allow: Allow
 ) -> Iterable[Check]:
     """
-    Refuses a list that would remove a member while a new member of the list may be one that is in the cluster already.
+    Refuse a plan that removes a member if one of its new members may be an existing member under another URL.
 
-    So the addresses of both must be found, and no server may answer yet where a new member is to be.
+    To rule that out, the hosts of both must resolve, and nothing may be listening at a new member's peer URLs yet.
     """
-    leaving = [member for step in way.steps if (member := status.member(step.old))]
-    new = [each for each in members if not status.with_peer_urls(each.peer_urls)]
-    if not leaving or not new:
+    old_members = [member for step in plan.steps if (member := status.member(step.old))]
+    new_members = [member for member in members if not status.with_peer_urls(member.peer_urls)]
+    if not old_members or not new_members:
         return
-    known = ", ".join(f"{member.label} at {', '.join(member.peer_urls)}" for member in leaving)
-    hint = f"write each member that is there as etcd has it: {known}"
-    # A machine that only starts again may have lost its DNS name for a while.
-    names = {each.name for each in new}
-    live = [member for member in leaving if not is_down(status, member) or member.name in names]
-    urls = [url for each in new for url in each.peer_urls] + [url for member in live for url in member.peer_urls]
-    hosts = {place[0] for url in urls if (place := host_port_of(url))}
-    if lost := sorted(hosts - etcd.resolve(hosts).keys()):
-        reason = f"the address of {lost[0]} can't be found, so a new member of the list may be one that is there"
-        help_ = "let the worker's machine find that name, or write an IP address"
-        yield Check("list", Refuse(reason, help_, Failure.PEER_URL_CONFLICT))
-    for each in new:
-        if allow.fits(each.peer_urls) and (who := _listening(etcd, each)):
-            reason = f"{who} answers at {', '.join(each.peer_urls)}, where {each.name} is new"
-            yield Check("list", Refuse(reason, hint, Failure.PEER_URL_CONFLICT))
+    # A machine that is merely restarting may lose its DNS name for a while. So an old member that is down must
+    # resolve too if a new member has its name.
+    new_names = {member.name for member in new_members}
+    possibly_alive = [member for member in old_members if not is_down(status, member) or member.name in new_names]
+    urls = [url for member in new_members for url in member.peer_urls]
+    urls += [url for member in possibly_alive for url in member.peer_urls]
+    hosts = {host_port[0] for url in urls if (host_port := host_port_of(url))}
+    if unresolved := sorted(hosts - etcd.resolve(hosts).keys()):
+        message = f"cannot resolve {unresolved[0]}, so a member that appears to be new may already be in the cluster"
+        hint = "make that name resolvable from the worker's machine, or use an IP address"
+        yield Check(_CHECK_NAME, Refuse(message, hint, Failure.PEER_URL_CONFLICT))
+    current_urls = ", ".join(f"{member.label} at {', '.join(member.peer_urls)}" for member in old_members)
+    for desired in new_members:
+        if allow.fits(desired.peer_urls) and (listener := _describe_listener(etcd, desired)):
+            message = (
+                f"{desired.name} would be new, but {listener} is already listening at {', '.join(desired.peer_urls)}"
+            )
+            hint = f"specify existing members with the peer URLs that etcd has for them: {current_urls}"
+            yield Check(_CHECK_NAME, Refuse(message, hint, Failure.PEER_URL_CONFLICT))
 
 
-def _listening(etcd: Etcd, member: DesiredMember) -> str:
-    """The server at the peer URLs of a new member, for a person. Empty: none is known to be there."""
+def _describe_listener(etcd: Etcd, member: DesiredMember) -> str | None:
+    """Describe the server that is listening at a new member's peer URLs. Return None if none was detected."""
     try:
         return f"a member of cluster {etcd.peer_cluster_id(member.peer_urls)}"
     except MemberflowError as error:
-        return "a server that asks for a certificate" if has_kind(error, Kind.Guarded) else ""
+        return "a server that requires a client certificate" if has_kind(error, Kind.Guarded) else None
 
 
-def _not_allowed(request: ApplyRequest, way: ChangePlan, allow: Allow) -> Iterable[Check]:
-    """Refusals of all changes that this caller may not ask for, so that the apply fails before its first change."""
-    for step in way.steps:
-        yield from (
-            c for c in check_allowed(allow, request.change(step).requested_change) if isinstance(c.verdict, Refuse)
-        )
+def _check_plan_allowed(request: ApplyRequest, plan: ChangePlan, allow: Allow) -> Iterable[Check]:
+    """Yield a refusal for each change that `allow` forbids, so that the apply fails before its first change."""
+    for step in plan.steps:
+        for check in check_allowed(allow, request.change(step).requested_change):
+            if isinstance(check.verdict, Refuse):
+                yield check

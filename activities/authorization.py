@@ -1,21 +1,27 @@
 """
-The permissions of activities, judged here, where the credentials are.
+Authorization of activities. It is enforced on the worker, because that is where the etcd credentials are.
 
-Every client that may write to the Temporal namespace can start any workflow and any activity, with any payload. So
-an activity that changes something is judged by its own name, by the workflow that runs it and by this worker's
-clusters file. Its payload counts only where that asks for less, or for an exception that the file allows.
+Any client with write access to the Temporal namespace can start any workflow or activity with any payload, either
+directly or from a workflow of its own. There are two layers of defense:
+
+- `CallerAuthorization` rejects an activity before it runs, unless it was scheduled by a memberflow workflow type that
+  uses it, for that workflow's own cluster.
+- `Authorizer` authorizes a mutation by its activity type, the workflow that scheduled it, and this worker's clusters
+  file. The payload is trusted only to ask for less, or for an exception that the clusters file allows.
 """
 
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from dataclasses import replace
+from typing import Any
 
 from temporalio import activity
 from temporalio.client import Client
+from temporalio.exceptions import ApplicationError
+from temporalio.worker import ActivityInboundInterceptor, ExecuteActivityInput, Interceptor
 
-from activities.callers import UntrustedCaller
 from activities.clusters_file import Clusters
 from activities.temporal_client import TemporalClient
 from memberflow.client.runs import start_of
@@ -24,31 +30,110 @@ from memberflow.membership.errors import MemberflowError
 from memberflow.membership.model import ClusterStatus
 from memberflow.membership.names import MAX_PEER_URLS, check_name, check_peer_url
 from memberflow.membership.preflight import find_members
-from memberflow.membership.steps import ROLLBACK
-from memberflow.membership.verdicts import Refuse, StepContext
+from memberflow.membership.steps import ROLLBACK, STEPS
+from memberflow.membership.verdicts import StepContext
 from memberflow.messages.activity_io import StepInput
-from memberflow.messages.ids import operation_of, parse_change_id
+from memberflow.messages.ids import APPLY_TYPE, WORKFLOW_TYPES, apply_id, operation_of, parse_change_id
 from memberflow.messages.requests import REQUESTS, ChangeRequest
 
-_NEWCOMERS = ("join", "replace")
+_CHANGE_WORKFLOWS = frozenset(WORKFLOW_TYPES.values())
+_APPLY_WORKFLOWS = frozenset({APPLY_TYPE})
+_READ_ONLY_WORKFLOWS = frozenset({"PlanChange", "PlanApply", "InspectCluster", "ListClusters"})
 
-_MEMBER_ID = re.compile(r"[0-9a-f]{0,16}")
+#: For each activity type, the workflow types that may schedule it.
+CALLERS: Mapping[str, frozenset[str]] = {
+    **{step.activity: frozenset(WORKFLOW_TYPES[operation] for operation in step.operations) for step in STEPS.values()},
+    **dict.fromkeys(("check_status", "wait_for_lock"), _CHANGE_WORKFLOWS),
+    **dict.fromkeys(
+        ("wait_for_cluster", "wait_for_sync", "wait_for_verification", "wait_for_in_doubt_requests"), _CHANGE_WORKFLOWS
+    ),
+    "holder_closed_normally": frozenset({"ClusterLock"}),
+    "wait_until_closed": _APPLY_WORKFLOWS,
+    "run_preflight": _CHANGE_WORKFLOWS | {"PlanChange"},
+    "compare_members": _APPLY_WORKFLOWS | {"PlanApply"},
+    "load_cluster_config": _CHANGE_WORKFLOWS | _APPLY_WORKFLOWS | _READ_ONLY_WORKFLOWS,
+    **dict.fromkeys(("inspect_cluster", "list_clusters", "check_access", "check_credentials"), _READ_ONLY_WORKFLOWS),
+}
+
+_ACTIVITIES_TAKING_CLUSTER_NAME = ("load_cluster_config", "check_credentials")
+_OPERATIONS_WITH_NEW_MEMBER = ("join", "replace")
+_MEMBER_ID_PATTERN = re.compile(r"[0-9a-f]{0,16}")
+
+
+class UntrustedCaller(MemberflowError):
+    """An activity was scheduled by something other than memberflow's own workflows, or with an invalid argument."""
+
+    hint = "start a JoinMember, RemoveMember or ReplaceMember workflow to request a change (see docs/security.md)"
 
 
 class NotAllowed(MemberflowError):
-    """The worker's clusters file does not allow it."""
+    """The worker's clusters file does not allow the change."""
 
     hint = HINT
 
 
 class NameReused(MemberflowError):
-    """The member to be removed is not, or no longer, the one that the request of the change names."""
+    """The member that is about to be removed is not, or is no longer, the one that the change's request names."""
 
-    hint = "find the member with `memberflow status`, and give its hex ID"
+    hint = "find the member with `memberflow status`, and specify it by its hex ID"
+
+
+# ---- Which workflows may schedule which activities ----
+
+
+class CallerAuthorization(Interceptor):
+    """Restricts memberflow's activities to memberflow's own workflows. Plugin activities are not restricted."""
+
+    def intercept_activity(self, next: ActivityInboundInterceptor) -> ActivityInboundInterceptor:
+        return _CallerAuthorization(next)
+
+
+class _CallerAuthorization(ActivityInboundInterceptor):
+    async def execute_activity(self, input: ExecuteActivityInput) -> Any:
+        info, argument = activity.info(), input.args[0] if input.args else None
+        is_builtin = info.activity_type in CALLERS
+        if is_builtin and (reason := refusal_reason(info, cluster_of(info.activity_type, argument))):
+            raise ApplicationError(reason, UntrustedCaller.hint, type=UntrustedCaller.__name__, non_retryable=True)
+        return await self.next.execute_activity(input)
+
+
+def cluster_of(activity_type: str, argument: Any) -> str | None:
+    """Return the name of the cluster that an activity's argument refers to, or None if it refers to no cluster."""
+    cluster = argument if activity_type in _ACTIVITIES_TAKING_CLUSTER_NAME else getattr(argument, "cluster", None)
+    return cluster if isinstance(cluster, str) else None
+
+
+def refusal_reason(info: activity.Info, cluster: str | None) -> str:
+    """
+    Return why the activity must not run, or an empty string if its caller is authorized.
+
+    `cluster` is None for an activity that does not refer to a cluster.
+    """
+    workflow_type = info.workflow_type or ""
+    if workflow_type not in CALLERS[info.activity_type]:
+        caller = f"by {workflow_type}" if workflow_type else "outside a workflow"
+        return f"{info.activity_type} must not be run {caller}"
+    workflow_id = info.workflow_id or ""
+    if cluster is None or _workflow_belongs_to(cluster, workflow_type, workflow_id):
+        return ""
+    return (
+        f"{info.activity_type} was scheduled for cluster {cluster!r:.140}, "
+        f"but {workflow_id!r} is not the ID of a {workflow_type} workflow for that cluster"
+    )
+
+
+def _workflow_belongs_to(cluster: str, workflow_type: str, workflow_id: str) -> bool:
+    """Return whether the ID of a change or an apply names `cluster`. Other workflow types may have any ID."""
+    if workflow_type in _CHANGE_WORKFLOWS:
+        return WORKFLOW_TYPES.get(operation_of(cluster, workflow_id)) == workflow_type
+    return workflow_type not in _APPLY_WORKFLOWS or workflow_id == apply_id(cluster)
+
+
+# ---- Which mutations the clusters file allows ----
 
 
 class Authorizer:
-    """The judgement of this worker, by its clusters file. Every method is for a caller in an activity's thread."""
+    """Authorizes mutations against this worker's clusters file. Call its methods from an activity's thread."""
 
     def __init__(self, clusters: Clusters, temporal: TemporalClient) -> None:
         self._clusters = clusters
@@ -56,52 +141,49 @@ class Authorizer:
 
     def authorize_mutation(self, step_input: StepInput) -> StepInput:
         """
-        The order as this worker carries it out: with the activity's own step, and no weaker policy than in its file.
+        Return the sanitized input: its step is the running activity's, and its policy comes from the clusters file.
 
-        Raises UntrustedCaller for an order that no change of this service gives, NotAllowed for a change that the
-        clusters file does not allow.
+        Raises UntrustedCaller for an input that no memberflow workflow would produce, and NotAllowed for a change that
+        the clusters file does not allow.
         """
-        step = activity.info().activity_type
-        operation = self._operation_of_change(step_input.cluster)
+        info = activity.info()
+        # CallerAuthorization has already verified that the workflow ID belongs to this cluster.
+        operation = operation_of(step_input.cluster, info.workflow_id or "")
         context = step_input.context
-        _check_name(context.name)
-        _check_member_id(context.member_id)
-        context = self._limited(replace(context, peer_urls=_checked_urls(context.peer_urls)), operation)
-        if step != ROLLBACK.activity:
-            # A rollback is always allowed, whatever the file says by now.
-            urls = context.peer_urls if operation in _NEWCOMERS else ()
-            self._check_allowed(step_input.cluster, RequestedChange(operation, urls, step_input.context.force))
-        return replace(step_input, step=step, context=context)
+        _validate_name(context.name)
+        _validate_member_id(context.member_id)
+        context = self._restrict(replace(context, peer_urls=_validate_peer_urls(context.peer_urls)), operation)
+        # A rollback is always allowed, even if the clusters file has changed since the learner was added.
+        if info.activity_type != ROLLBACK.activity:
+            peer_urls = context.peer_urls if operation in _OPERATIONS_WITH_NEW_MEMBER else ()
+            self._require_allowed(step_input.cluster, RequestedChange(operation, peer_urls, context.force))
+        return replace(step_input, step=info.activity_type, context=context)
 
     def verify_old_member(self, status: ClusterStatus, member_id: str) -> None:
         """
-        Raises NameReused unless the request of the change means this very member, by this look.
+        Raise NameReused unless the old member in the change's request resolves to exactly `member_id` in `status`.
 
-        The change has the ID from an earlier look. Every client that may write to the namespace can forge its answer.
+        The workflow got that ID from an earlier status check, whose result any client with write access to the
+        namespace could have forged.
         """
-        wanted = self._temporal.call(_request(self._temporal.client)).leaving
-        found = find_members(status, wanted)
-        if [m.id for m in found] != [member_id]:
-            means = " and ".join(m.label for m in found) or "no member"
-            raise NameReused(f"{wanted} means {means} now, and the change was about to remove {member_id}")
+        name_or_id = self._temporal.call(_fetch_request(self._temporal.client)).leaving
+        matches = find_members(status, name_or_id)
+        if [member.id for member in matches] != [member_id]:
+            labels = " and ".join(member.label for member in matches) or "no member"
+            raise NameReused(f"the change was about to remove {member_id}, but {name_or_id} now matches {labels}")
 
-    def _operation_of_change(self, cluster: str) -> str:
-        """The kind of the change that runs this activity. `activities.callers` has checked its cluster."""
-        return operation_of(cluster, activity.info().workflow_id or "")
-
-    def _limited(self, context: StepContext, operation: str) -> StepContext:
-        """The facts with this worker's policy. `returning` and `successor` soften it, and only a replace has them."""
+    def _restrict(self, context: StepContext, operation: str) -> StepContext:
+        """Apply this worker's policy, and clear the fields that relax it unless the change is a replacement."""
         context = replace(context, policy=self._clusters.policy(context.cluster))
-        return context if operation == "replace" else replace(context, is_replacement_pending=False, successor="")
+        return context if operation == "replace" else replace(context, is_replacement_pending=False, successor=None)
 
-    def _check_allowed(self, cluster: str, asked: RequestedChange) -> None:
-        refused: Refuse | None = self._clusters.allow(cluster).objection(asked)
-        if refused:
+    def _require_allowed(self, cluster: str, change: RequestedChange) -> None:
+        if refused := self._clusters.allow(cluster).objection(change):
             raise NotAllowed(refused.message)
 
 
-async def _request(client: Client) -> ChangeRequest:
-    """The request with which this activity's workflow was started."""
+async def _fetch_request(client: Client) -> ChangeRequest:
+    """Fetch the request that this activity's workflow was started with."""
     info = activity.info()
     _, operation, _ = parse_change_id(info.workflow_id or "")
     started = await start_of(client.get_workflow_handle(info.workflow_id or "", run_id=info.workflow_run_id))
@@ -109,24 +191,24 @@ async def _request(client: Client) -> ChangeRequest:
     return REQUESTS[operation].model_validate(request)
 
 
-def _check_name(name: str) -> None:
+def _validate_name(name: str) -> None:
     try:
         check_name(name)
     except ValueError as error:
         raise UntrustedCaller(str(error)) from None
 
 
-def _checked_urls(urls: Iterable[str]) -> tuple[str, ...]:
-    """The peer URLs in their one spelling, as in a request. Raises UntrustedCaller for others, and for too many."""
+def _validate_peer_urls(urls: Iterable[str]) -> tuple[str, ...]:
+    """Return the URLs in canonical form, as in a request. Raises UntrustedCaller if they are invalid or too many."""
     try:
-        checked = tuple(check_peer_url(url) for url in urls)
+        canonical = tuple(check_peer_url(url) for url in urls)
     except ValueError as error:
         raise UntrustedCaller(str(error)) from None
-    if len(checked) > MAX_PEER_URLS:
-        raise UntrustedCaller(f"{len(checked)} peer URLs are too many: a member has {MAX_PEER_URLS} at most")
-    return checked
+    if len(canonical) > MAX_PEER_URLS:
+        raise UntrustedCaller(f"too many peer URLs: got {len(canonical)}, and the maximum is {MAX_PEER_URLS}")
+    return canonical
 
 
-def _check_member_id(member_id: str) -> None:
-    if not _MEMBER_ID.fullmatch(member_id):
+def _validate_member_id(member_id: str) -> None:
+    if not _MEMBER_ID_PATTERN.fullmatch(member_id):
         raise UntrustedCaller(f"{member_id!r} is not a member ID")

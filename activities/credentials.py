@@ -1,4 +1,4 @@
-"""The certificates, keys and passwords of this worker's clusters: their expiry, and files that other users may read."""
+"""Checks of the worker's etcd credentials: expiring certificates, and secret files that other users can read."""
 
 from __future__ import annotations
 
@@ -9,22 +9,31 @@ from temporalio import activity
 
 from activities.clusters_file import Clusters
 from activities.failures import as_application_errors
+from memberflow.membership.codes import Code
 from memberflow.membership.duration import describe_clock_skew
+from memberflow.membership.verdicts import Warn
 from memberflow.messages.inspection import CredentialFindings
 
 
 class CredentialChecks:
-    """The question of `memberflow doctor` about the files of a cluster."""
+    """The activity that `memberflow doctor` uses to check a cluster's credentials."""
 
     def __init__(self, clusters: Clusters) -> None:
         self._clusters = clusters
 
     @activity.defn
     async def check_credentials(self, cluster: str) -> CredentialFindings:
-        """Warnings about the certificates of a cluster and of its members, and about the clock that judges them."""
+        """
+        Return warnings about the worker's credentials for a cluster and about the members' certificates.
+
+        Also warn if the worker's clock is skewed, because certificates are validated against it.
+        """
         with as_application_errors():
             etcd = await asyncio.to_thread(self._clusters.connect, cluster)
-            found, members = await asyncio.to_thread(lambda: (etcd.credentials(), etcd.expiring_certificates()))
-        now, info = time.time(), activity.info()
-        clocks = describe_clock_skew("a worker", now, info.started_time.timestamp(), now)
-        return CredentialFindings((*found.warnings, *members, *filter(None, [clocks])), found.days_left)
+            credentials, member_warnings = await asyncio.to_thread(
+                lambda: (etcd.credentials(), etcd.expiring_certificates())
+            )
+        now = time.time()
+        skew = describe_clock_skew("a worker", now, activity.info().started_time.timestamp(), now)
+        clock_warnings = (Warn(skew, code=Code.CLOCK_SKEW),) if skew else ()
+        return CredentialFindings((*credentials.warnings, *member_warnings, *clock_warnings), credentials.days_left)

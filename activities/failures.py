@@ -1,4 +1,4 @@
-"""The failures with which activities end early: after an error, a cancel, or the stop of their worker."""
+"""How activities report errors, cancellation and worker shutdown to Temporal."""
 
 from __future__ import annotations
 
@@ -15,42 +15,54 @@ from memberflow.membership.errors import MemberflowError
 
 @contextmanager
 def as_application_errors(*, is_final: Callable[[MemberflowError], bool] = lambda _: False) -> Iterator[None]:
-    """LockActivities a MemberflowError into an ApplicationError of its name. Temporal retries it, unless it `is_final`."""
+    """
+    Convert a MemberflowError into an ApplicationError whose type is the error's name and whose detail is its hint.
+
+    Temporal retries the activity unless `is_final` returns True for the error.
+    """
     try:
         yield
     except MemberflowError as error:
-        never_again = is_final(error)
-        raise ApplicationError(str(error), error.hint, type=error.name, non_retryable=never_again) from error
+        raise ApplicationError(str(error), error.hint, type=error.name, non_retryable=is_final(error)) from error
 
 
 @asynccontextmanager
 async def reschedule_on_shutdown() -> AsyncIterator[None]:
-    """Moves an activity on the event loop to another worker when this one stops: at once, as a benign failure."""
-    stopping = asyncio.create_task(_cancel_at_shutdown(asyncio.current_task()))
+    """Interrupt an async activity when the worker shuts down, so that another worker retries it immediately."""
+    shutdown_watcher = asyncio.create_task(_cancel_on_shutdown(asyncio.current_task()))
     try:
         yield
     except asyncio.CancelledError:
         if activity.is_worker_shutdown():
-            raise benign_retry("WorkerShutdown", "the worker stops, and another worker goes on", timedelta(0)) from None
+            raise _worker_shutdown_error("the activity") from None
         raise
     finally:
-        stopping.cancel()
+        shutdown_watcher.cancel()
 
 
-async def _cancel_at_shutdown(task: asyncio.Task[object] | None) -> None:
+async def _cancel_on_shutdown(task: asyncio.Task[object] | None) -> None:
     await activity.wait_for_worker_shutdown()
     if task:
         task.cancel()
 
 
-def raise_if_interrupted(what: str) -> None:
-    """Ends an activity in a thread, between two of its steps, when it is cancelled or its worker stops."""
+def raise_if_interrupted(description: str) -> None:
+    """
+    End a threaded activity if it has been cancelled or its worker is shutting down. Call this between steps.
+
+    `description` names the activity in the error message, for example "the wait".
+    """
     if activity.is_cancelled():
-        raise CancelledError(f"{what} was cancelled")
+        raise CancelledError(f"{description} was cancelled")
     if activity.is_worker_shutdown():
-        raise benign_retry("WorkerShutdown", f"the worker stops, and {what} goes on at another worker", timedelta(0))
+        raise _worker_shutdown_error(description)
 
 
-def benign_retry(kind: str, message: str, delay: timedelta) -> ApplicationError:
-    """A benign failure: the next attempt goes on after `delay`."""
-    return ApplicationError(message, type=kind, next_retry_delay=delay, category=ApplicationErrorCategory.BENIGN)
+def _worker_shutdown_error(description: str) -> ApplicationError:
+    """Return a benign failure that makes Temporal retry the activity without a delay."""
+    return ApplicationError(
+        f"the worker is shutting down; {description} will resume on another worker",
+        type="WorkerShutdown",
+        next_retry_delay=timedelta(0),
+        category=ApplicationErrorCategory.BENIGN,
+    )

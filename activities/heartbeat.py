@@ -1,4 +1,4 @@
-"""Heartbeats beside a call that blocks."""
+"""Background heartbeats for activities that make blocking requests."""
 
 from __future__ import annotations
 
@@ -10,24 +10,28 @@ from threading import Event, Thread
 
 from temporalio import activity
 
-# The time between two heartbeats during a look or a question to Temporal.
+# How often to heartbeat during a status check or a request to Temporal.
 HEARTBEAT_INTERVAL = timedelta(seconds=2)
 
 
 @contextmanager
 def heartbeating(*details: object) -> Iterator[None]:
-    """Heartbeats `details` until the block ends. So Temporal notices a dead worker, and tolerates a slow call."""
-    ended = Event()
+    """
+    Heartbeat with `details` from a background thread until the block exits.
 
-    def beat() -> None:
-        while not ended.wait(HEARTBEAT_INTERVAL.total_seconds()):
+    This lets Temporal detect a dead worker quickly without timing out a slow request.
+    """
+    stopped = Event()
+
+    def send_heartbeats() -> None:
+        while not stopped.wait(HEARTBEAT_INTERVAL.total_seconds()):
             activity.heartbeat(*details)
 
     context = contextvars.copy_context()
-    thread = Thread(target=lambda: context.run(beat), daemon=True, name="heartbeat")
+    thread = Thread(target=lambda: context.run(send_heartbeats), daemon=True, name="heartbeat")
     thread.start()
     try:
         yield
     finally:
-        ended.set()
+        stopped.set()
         thread.join()

@@ -1,4 +1,4 @@
-"""Waits until calls of a change whose answers were lost can no longer take effect."""
+"""The activity that waits until a change's in-doubt requests, whose responses were lost, can no longer take effect."""
 
 from __future__ import annotations
 
@@ -10,7 +10,8 @@ from temporalio import activity
 from activities.clusters_file import Clusters
 from activities.failures import raise_if_interrupted
 from activities.heartbeat import heartbeating
-from activities.waits import poll_interval
+from activities.waits import describe_failed_check, poll_interval
+from memberflow.membership.codes import Code
 from memberflow.membership.errors import MemberflowError
 from memberflow.membership.etcd import Etcd
 from memberflow.membership.in_doubt import DRAIN_PERIOD, Recipient, is_responsive
@@ -19,63 +20,72 @@ from memberflow.messages.activity_io import InDoubtInput
 
 
 class InDoubtActivities:
-    """The wait for calls in doubt, on the clusters of this worker."""
+    """The activity that waits for in-doubt requests to drain."""
 
     def __init__(self, clusters: Clusters, clock: Callable[[], float] = time.monotonic) -> None:
         self._clusters = clusters
         self._clock = clock
 
     @activity.defn(no_thread_cancel_exception=True)
-    def wait_for_in_doubt_requests(self, step_input: InDoubtInput) -> tuple[Recipient, ...]:
+    def wait_for_in_doubt_requests(self, wait_input: InDoubtInput) -> tuple[Recipient, ...]:
         """
-        Waits until every member that may still have a call has answered for DRAIN_PERIOD seconds or is gone.
+        Wait until every member that may still hold a request is gone or has been responsive for DRAIN_PERIOD seconds.
 
-        Then it has one more raft entry committed. After the order's time-out it returns the
-        members that are left. The heartbeat names them.
+        Then commit one more Raft entry as a barrier, and return an empty tuple. If the input's timeout expires first,
+        return the members that may still hold a request. The heartbeat names the unresponsive ones.
         """
-        left, heard_since = {holder.id: holder for holder in step_input.holders}, dict[str, float]()
-        before, began = _tried_before(), self._clock()
-        progress = SyncProgress("a look at the members that were sent a call")
+        pending = {recipient.id: recipient for recipient in wait_input.holders}
+        responsive_since: dict[str, float] = {}
+        previously_waited, started = _seconds_since_first_attempt(), self._clock()
+        progress = SyncProgress("checking the members that may hold an in-doubt request", code=Code.REQUEST_IN_DOUBT)
         while True:
-            raise_if_interrupted("the wait for calls in doubt")
+            raise_if_interrupted("the wait for in-doubt requests")
             activity.heartbeat(progress)
-            why = ""
+            check_failure = ""
             try:
                 with heartbeating(progress):
-                    etcd = self._clusters.connect(step_input.cluster).expecting(
-                        step_input.cluster_id, step_input.voter_urls
+                    etcd = self._clusters.connect(wait_input.cluster).expecting(
+                        wait_input.cluster_id, wait_input.voter_urls
                     )
-                    status, now = etcd.check_status(step_input.avoid), self._clock()
-                    for holder in tuple(left.values()):
-                        if _is_clear(holder, status, etcd, now - heard_since.setdefault(holder.id, now)):
-                            del left[holder.id]
-                        elif not is_responsive(holder.id, status):
-                            del heard_since[holder.id]
-                    if not left:
+                    status, now = etcd.check_status(wait_input.avoid), self._clock()
+                    for recipient in tuple(pending.values()):
+                        if _is_drained(recipient, status, etcd, now - responsive_since.setdefault(recipient.id, now)):
+                            del pending[recipient.id]
+                        elif not is_responsive(recipient.id, status):
+                            del responsive_since[recipient.id]
+                    if not pending:
                         etcd.commit()
                         return ()
             except MemberflowError as error:
-                why = f" (cannot look: {error.name}: {error})"
-                heard_since.clear()  # their DRAIN_PERIOD begins anew
-            waited = before + self._clock() - began
-            silent = tuple(holder for holder in left.values() if holder.id not in heard_since)
-            if waited >= step_input.timeout:
-                # Where none is left, all have answered, but no raft entry could be committed.
-                return silent or tuple(left.values()) or step_input.holders
-            names = ", ".join(holder.label for holder in silent)
-            who = f"{names} is silent" if silent else "the voters have only just answered"
-            progress = SyncProgress(f"{who}: a call may still take effect{why}", elapsed=waited)
+                check_failure = f"; {describe_failed_check(error)}"
+                responsive_since.clear()  # every member's drain period restarts
+            waited = previously_waited + self._clock() - started
+            unresponsive = tuple(recipient for recipient in pending.values() if recipient.id not in responsive_since)
+            if waited >= wait_input.timeout:
+                # If no member is pending, all of them have drained but the barrier entry could not be committed.
+                return unresponsive or tuple(pending.values()) or wait_input.holders
+            names = ", ".join(recipient.label for recipient in unresponsive)
+            cause = f"no response from {names}" if unresponsive else "the voters have only just responded"
+            progress = SyncProgress(
+                f"an in-doubt request may still take effect ({cause}){check_failure}",
+                elapsed=waited,
+                code=Code.REQUEST_IN_DOUBT,
+            )
             activity.wait_for_cancelled_sync(poll_interval(waited))
 
 
-def _is_clear(holder: Recipient, status: ClusterStatus, etcd: Etcd, heard_for: float) -> bool:
-    """Whether the member has no call any more: it answered for DRAIN_PERIOD seconds, was removed, or its process is gone."""
-    if is_responsive(holder.id, status):
-        return heard_for >= DRAIN_PERIOD
-    return status.member(holder.id) is None or etcd.connection_refused(holder.urls)
+def _is_drained(recipient: Recipient, status: ClusterStatus, etcd: Etcd, responsive_for: float) -> bool:
+    """
+    Return whether the member can no longer hold a request.
+
+    That is the case if it has been responsive for DRAIN_PERIOD seconds, it has been removed, or its process has exited.
+    """
+    if is_responsive(recipient.id, status):
+        return responsive_for >= DRAIN_PERIOD
+    return status.member(recipient.id) is None or etcd.connection_refused(recipient.urls)
 
 
-def _tried_before() -> float:
-    """Seconds from the first attempt to this one, by Temporal's clock."""
+def _seconds_since_first_attempt() -> float:
+    """Return the time between the scheduling of the first attempt and of this one, by Temporal's clock."""
     info = activity.info()
     return (info.current_attempt_scheduled_time - info.scheduled_time).total_seconds()

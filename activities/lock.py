@@ -1,7 +1,7 @@
 """
-The turn of a cluster, as Temporal knows it, and the wait for it.
+Activities that inspect and wait for the cluster lock.
 
-These activities run on the event loop and only talk to Temporal. Everything here may be repeated.
+They are idempotent, run on the event loop, and talk only to Temporal.
 """
 
 from __future__ import annotations
@@ -20,141 +20,162 @@ from temporalio.service import RPCError
 from activities.failures import reschedule_on_shutdown
 from activities.temporal_client import TemporalClient
 from memberflow.client.runs import Run, find, holds_lock, lock_holder
+from memberflow.membership.codes import Code
+from memberflow.membership.model import SyncProgress
 from memberflow.messages.ids import describe_change, lock_id
 from memberflow.messages.lock import MUTATION_DEADLINE, LockWaiter
 
-# Seconds between two heartbeats of a wait.
-_BEAT = 20.0
-# Seconds by which a turn may end later than its rest.
-_MARGIN = 5.0
+# The longest time between two heartbeats of a wait, in seconds.
+_MAX_HEARTBEAT_INTERVAL = 20.0
+# How many seconds a lock may outlive its grace period before it is terminated.
+_GRACE_PERIOD_MARGIN = 5.0
+
+_QUEUED = SyncProgress("queued for the cluster lock", code=Code.QUEUED)
+_IN_GRACE_PERIOD = SyncProgress(
+    "the previous lock holder ended abruptly, and its last request may still reach etcd", code=Code.LOCK_GRACE_PERIOD
+)
 
 
 @dataclass
-class _Line:
-    """The changes of one cluster that wait for its turn at this worker."""
+class _LockQueue:
+    """The changes that are waiting on this worker for one cluster's lock."""
 
     cluster: str
-    #: The first one waits longest.
+    #: The longest-waiting change comes first.
     waiters: list[LockWaiter] = field(default_factory=list)
-    #: The reason of the wait, for a person. The first change in line updates it.
-    told: str = "its turn"
-    #: LockActivities of changes that have closed, by their runs, and the time of the event loop at which that was seen.
-    left: dict[str, float] = field(default_factory=dict)
+    #: The heartbeat of every waiter. The change at the head of the queue keeps it up to date.
+    progress: SyncProgress = _QUEUED
+    #: For each lock run whose holder has closed, the event loop time at which that was first observed.
+    orphaned_since: dict[str, float] = field(default_factory=dict)
 
 
 class LockActivities:
-    """Asks Temporal whose turn it is."""
+    """Activities that query Temporal about the cluster lock and the changes that hold it."""
 
     def __init__(self, temporal: TemporalClient) -> None:
         self._client = temporal.client
-        self._lines: dict[str, _Line] = {}
+        self._queues: dict[str, _LockQueue] = {}
 
     @activity.defn
-    async def wait_for_lock(self, waiter: LockWaiter) -> str:
+    async def wait_for_lock(self, waiter: LockWaiter) -> str | None:
         """
-        Returns when the turn is free. At each worker, only the change that has waited longest asks Temporal for it.
+        Wait until the cluster lock is free, then return None.
 
-        That order is no promise: Temporal gives the turn to the first change that takes it, and the others wait again.
-        Returns the run ID of the turn where a change that was reset has it already, and otherwise an empty text.
+        If the change was reset and already holds the lock, return the lock's run ID instead.
+
+        On each worker, only the longest-waiting change polls Temporal. FIFO order is not guaranteed: the lock goes to
+        the first change that acquires it, and the others wait again.
         """
         async with reschedule_on_shutdown():
-            with self._in_line(waiter) as line:
-                own = activity.info().workflow_run_id or ""
-                lock = await self._turn(line)
-                if lock and lock.run_id != waiter.left and await holds_lock(self._client, lock, own):
+            with self._enqueue(waiter) as queue:
+                change_run_id = activity.info().workflow_run_id or ""
+                lock = await self._poll_lock(queue)
+                if (
+                    lock
+                    and lock.run_id != waiter.released_run_id
+                    and await holds_lock(self._client, lock, change_run_id)
+                ):
                     return lock.run_id
-                while place := line.waiters.index(waiter):
-                    activity.heartbeat(line.told)
-                    await asyncio.sleep(min(place, _BEAT))  # the change before it has so long to take the turn
-                while (lock := await self._turn(line)) and lock.is_open:
-                    activity.heartbeat(line.told)
-                    await self._end_if_left(lock, line)
-                    await self._until_closed(lock)
-                activity.heartbeat(line.told)
-                await asyncio.sleep(_rest_after(lock) if lock else 0.0)
-                return ""
+                while position := queue.waiters.index(waiter):
+                    activity.heartbeat(queue.progress)
+                    # This also gives the change ahead time to acquire the lock.
+                    await asyncio.sleep(min(position, _MAX_HEARTBEAT_INTERVAL))
+                while (lock := await self._poll_lock(queue)) and lock.is_open:
+                    activity.heartbeat(queue.progress)
+                    await self._release_if_orphaned(lock, queue)
+                    await self._poll_for_close(lock)
+                grace_period = _grace_period_after(lock) if lock else 0.0
+                if grace_period:
+                    queue.progress = _IN_GRACE_PERIOD
+                activity.heartbeat(queue.progress)
+                await asyncio.sleep(grace_period)
+                return None
 
-    async def _turn(self, line: _Line) -> Run | None:
-        """The latest turn of the cluster. None: Temporal knows none."""
-        lock = await find(self._client, lock_id(line.cluster))
-        line.told = _behind(lock) if lock and lock.is_open else "its turn"
+    async def _poll_lock(self, queue: _LockQueue) -> Run | None:
+        """Return the latest run of the cluster lock, or None if there is none, and update the queue's heartbeat."""
+        lock = await find(self._client, lock_id(queue.cluster))
+        queue.progress = _describe_wait(lock) if lock and lock.is_open else _QUEUED
         return lock
 
-    async def _end_if_left(self, lock: Run, line: _Line) -> None:
+    async def _release_if_orphaned(self, lock: Run, queue: _LockQueue) -> None:
         """
-        Ends the turn of a change that has closed. Temporal cancels it, but not after a reset (server 1.32).
+        Cancel the lock if its holder has closed. Temporal normally does this, but not after a reset (server 1.32).
 
-        A turn that outlives its rest is terminated: it is paused, or no worker has its version.
+        A lock that outlives its grace period is terminated: it is either paused, or no worker runs its version.
         """
         if (holder := await lock_holder(self._client, lock)) and holder.is_open:
             return
         now = asyncio.get_running_loop().time()
-        since = line.left.setdefault(lock.run_id, now)
-        run = self._client.get_workflow_handle(lock.workflow_id, run_id=lock.run_id)
-        with suppress(RPCError):  # it has closed meanwhile
+        orphaned_since = queue.orphaned_since.setdefault(lock.run_id, now)
+        handle = self._client.get_workflow_handle(lock.workflow_id, run_id=lock.run_id)
+        with suppress(RPCError):  # the lock has closed in the meantime
             if not lock.cancel_requested:
-                await run.cancel()
-            elif now - since > MUTATION_DEADLINE + _MARGIN:
-                await run.terminate("it did not end by itself")
+                await handle.cancel()
+            elif now - orphaned_since > MUTATION_DEADLINE + _GRACE_PERIOD_MARGIN:
+                await handle.terminate("the lock was still open after its grace period")
 
     @contextmanager
-    def _in_line(self, waiter: LockWaiter) -> Iterator[_Line]:
-        line = self._lines.setdefault(waiter.cluster, _Line(waiter.cluster))
-        insort(line.waiters, waiter)
+    def _enqueue(self, waiter: LockWaiter) -> Iterator[_LockQueue]:
+        queue = self._queues.setdefault(waiter.cluster, _LockQueue(waiter.cluster))
+        insort(queue.waiters, waiter)
         try:
-            yield line
+            yield queue
         finally:
-            line.waiters.remove(waiter)
-            if not line.waiters:
-                self._lines.pop(waiter.cluster, None)
+            queue.waiters.remove(waiter)
+            if not queue.waiters:
+                self._queues.pop(waiter.cluster, None)
 
-    async def _until_closed(self, run: Run) -> None:
-        """Long-polls for the close of this run, for a while. For a paused run, the SDK would poll without a pause."""
-        if run.unpause:
+    async def _poll_for_close(self, run: Run) -> None:
+        """Long-poll until the run closes or the next heartbeat is due."""
+        if run.unpause:  # the SDK would busy-poll a paused run
             await asyncio.sleep(1)
             return
         events = self._client.get_workflow_handle(run.workflow_id, run_id=run.run_id).fetch_history_events(
             wait_new_event=True, event_filter_type=WorkflowHistoryEventFilterType.CLOSE_EVENT, skip_archival=True
         )
         with suppress(TimeoutError):
-            await asyncio.wait_for(anext(aiter(events), None), _BEAT)
+            await asyncio.wait_for(anext(aiter(events), None), _MAX_HEARTBEAT_INTERVAL)
 
     @activity.defn
     async def holder_closed_normally(self) -> bool:
         """
-        Whether the change of this turn ended by its own code, so that no act of it can be under way.
+        Return whether the lock holder's own workflow code closed it, in which case none of its mutations is in flight.
 
-        A run that was reset did not. An act of it may be under way, whatever the new run did.
+        This is False for a run that was reset: one of its mutations may be in flight, whatever the new run has done.
         """
         info = activity.info()
         lock = await find(self._client, info.workflow_id or "", info.workflow_run_id)
         parent = lock.info.parent_execution if lock else None
-        change = await find(self._client, parent.workflow_id, parent.run_id) if parent else None
-        return change is not None and change.status in ("completed", "failed", "canceled")
+        holder = await find(self._client, parent.workflow_id, parent.run_id) if parent else None
+        return holder is not None and holder.status in ("completed", "failed", "canceled")
 
     @activity.defn
     async def wait_until_closed(self, workflow_id: str) -> None:
-        """Returns when the change of this workflow ID has closed. A change that was deleted has."""
+        """Wait until the change with this workflow ID has closed. A deleted workflow counts as closed."""
+        progress = SyncProgress(
+            f"waiting for {describe_change(workflow_id)} to finish", code=Code.AWAITING_OTHER_CHANGE
+        )
         async with reschedule_on_shutdown():
             while (run := await find(self._client, workflow_id)) and run.is_open:
-                activity.heartbeat(f"the end of {describe_change(workflow_id)}")
-                await self._until_closed(run)
+                activity.heartbeat(progress)
+                await self._poll_for_close(run)
 
 
-def _behind(lock: Run) -> str:
-    """The reason of a wait for this turn, for a person."""
+def _describe_wait(lock: Run) -> SyncProgress:
+    """Return the heartbeat of a change that is waiting for this open lock."""
     if lock.unpause:
-        return f"its turn, which is paused in Temporal: {lock.unpause}"
+        return SyncProgress(f"the cluster lock is paused in Temporal; {lock.unpause}", code=Code.PAUSED)
     if lock.cancel_requested:
-        return "its turn. A change that had it was ended, and a call of it may still arrive"
-    return f"its turn behind {describe_change(lock.info.parent_execution.workflow_id)}"
+        return _IN_GRACE_PERIOD
+    return SyncProgress(f"queued behind {describe_change(lock.info.parent_execution.workflow_id)}", code=Code.QUEUED)
 
 
-def _rest_after(lock: Run) -> float:
-    """Seconds until no act can be under way any more. 0, unless the turn itself was terminated a moment ago."""
-    closed, asked = lock.info.close_time.ToDatetime(UTC), activity.info().scheduled_time
-    return (
-        MUTATION_DEADLINE
-        if lock.status == "terminated" and closed + timedelta(seconds=MUTATION_DEADLINE) > asked
-        else 0.0
-    )
+def _grace_period_after(lock: Run) -> float:
+    """
+    Return how many seconds to wait after this lock has closed, until none of its holder's mutations can be in flight.
+
+    This is 0 unless the lock itself was terminated recently, which skips its own grace period.
+    """
+    grace_period_end = lock.info.close_time.ToDatetime(UTC) + timedelta(seconds=MUTATION_DEADLINE)
+    was_just_terminated = lock.status == "terminated" and grace_period_end > activity.info().scheduled_time
+    return MUTATION_DEADLINE if was_just_terminated else 0.0

@@ -1,11 +1,15 @@
 """
-The acts: activities that change a cluster.
+Mutations: the activities that change a cluster.
 
-Each carries out its own step, and only for a change that has the turn (`activities.authorization`). Each has one attempt and
-sends at most one call. Before the call it repeats the look that its safety rests on. It also asks Temporal whether it
-is still wanted and its change has the turn. If not, it answers `NotSent` with the reason. While its call is
-outstanding it watches its own effect, so that a lost answer costs a moment and not a deadline. The look after the call
-comes with its report.
+Each mutation performs one step, has a single attempt, and sends at most one request. It proceeds as follows:
+
+1. Authorize the input (see `activities.authorization`).
+2. Repeat the status check that the step's safety depends on.
+3. Confirm with Temporal that the activity is still current and that its change holds the cluster lock. If this or the
+   status check rules out the request, return `NotSent` with the reason.
+4. Send the request, and poll for its effect while it is in flight. A lost response is then noticed within moments
+   instead of at the request deadline.
+5. Check the status again, and return that with the result.
 """
 
 from __future__ import annotations
@@ -19,8 +23,7 @@ from dataclasses import replace
 from temporalio import activity
 from temporalio.exceptions import ApplicationError
 
-from activities.authorization import Authorizer, NameReused, NotAllowed
-from activities.callers import UntrustedCaller
+from activities.authorization import Authorizer, NameReused, NotAllowed, UntrustedCaller
 from activities.clusters_file import Clusters
 from activities.heartbeat import heartbeating
 from activities.status_checks import check_status_for_step, evaluate
@@ -36,123 +39,134 @@ from memberflow.messages.activity_io import MutationResult, StatusCheckResult, S
 from memberflow.messages.lock import REQUEST_DEADLINE, SEND_DEADLINE
 from memberflow.threads import in_background
 
-EFFECT_INTERVAL = 0.1
-# Seconds to wait for the answer to an add once its member is listed. Only the answer says who has added it.
-ADD_RESPONSE_GRACE = 1.0
+# Seconds between polls for the effect of an in-flight request.
+EFFECT_POLL_INTERVAL = 0.1
+# Seconds to keep waiting for the MemberAdd response once the member is listed. Only the response proves who added it.
+ADD_RESPONSE_GRACE_PERIOD = 1.0
 
 
 class Mutations:
-    """The acts, on the clusters of this worker."""
+    """The mutation activities for this worker's clusters."""
 
     def __init__(
         self, clusters: Clusters, temporal: TemporalClient, clock: Callable[[], float] = time.monotonic
     ) -> None:
         self._clusters = clusters
         self._temporal = temporal
-        self._trust = Authorizer(clusters, temporal)
+        self._authorizer = Authorizer(clusters, temporal)
         self._clock = clock
 
     def activities(self) -> list[Callable[[StepInput], MutationResult]]:
-        """An activity for each step, by its name."""
-        return [self._activity(name) for name in STEPS]
+        """Return one activity definition for each step in STEPS."""
+        return [self._define_activity(name) for name in STEPS]
 
-    def _activity(self, name: str) -> Callable[[StepInput], MutationResult]:
+    def _define_activity(self, name: str) -> Callable[[StepInput], MutationResult]:
         @activity.defn(name=name, no_thread_cancel_exception=True)
-        def act(step_input: StepInput) -> MutationResult:
-            return self._act(step_input, STEPS[name])
+        def mutate(step_input: StepInput) -> MutationResult:
+            return self._mutate(step_input, STEPS[name])
 
-        return act
+        return mutate
 
-    def _act(self, step_input: StepInput, step: Step) -> MutationResult:
-        report = self._look_and_send(step_input, step)
-        if report.sent:
-            activity.logger.info("sent once; applied: %s; %s", report.applied, report.reason.message or "answered")
+    def _mutate(self, step_input: StepInput, step: Step) -> MutationResult:
+        result = self._check_and_send(step_input, step)
+        if result.sent:
+            detail = result.reason.message or ("response lost" if result.response_lost else "response received")
+            activity.logger.info("request sent (applied: %s): %s", result.applied, detail)
         else:
-            activity.logger.warning("nothing was sent: %s", report.reason.message)
-        return report
+            activity.logger.warning("request not sent: %s", result.reason.message)
+        return result
 
-    def _look_and_send(self, step_input: StepInput, step: Step) -> MutationResult:
+    def _check_and_send(self, step_input: StepInput, step: Step) -> MutationResult:
         started = self._clock()
-        info = activity.info()
-        if info.attempt > 1:
-            reason = Reason("an earlier attempt may have sent it", code="Repeated")
+        if activity.info().attempt > 1:
+            reason = Reason("an earlier attempt may have sent the request", code="UnexpectedRetry")
             return MutationResult(sent=True, applied="maybe", reason=reason)
         try:
-            step_input = self._trust.authorize_mutation(step_input)
+            step_input = self._authorizer.authorize_mutation(step_input)
             etcd = self._clusters.connect(step_input.cluster).expecting(
                 step_input.context.cluster_id, step_input.voter_urls
             )
             etcd.authenticate(step_input.context.avoid)
             status = check_status_for_step(etcd, step_input)
-            if objection := _objection(step.evaluate(status, step_input.context)):
-                return not_sent(objection)
+            if (not_ready := _reason_not_ready(step.evaluate(status, step_input.context))) is not None:
+                return not_sent(not_ready)
             if step.targets_old_member:
-                self._trust.verify_old_member(status, step_input.context.member_id)
-            # Temporal keeps the last heartbeat. If this worker dies in the call, it names the member that was sent it.
-            why, lock_lost = self._temporal.call(self._temporal.reason_not_to_send(step_input.cluster, status.leader))
+                self._authorizer.verify_old_member(status, step_input.context.member_id)
+            # This also heartbeats the recipient's ID. Temporal keeps the last heartbeat, so the workflow knows which
+            # member received the request even if this worker dies while it is in flight.
+            abort_reason, lock_lost = self._temporal.call(
+                self._temporal.reason_not_to_send(step_input.cluster, status.leader)
+            )
         except UntrustedCaller as error:
             raise ApplicationError(str(error), error.hint, type=error.name, non_retryable=True) from error
         except (NotAllowed, NameReused) as error:
             return MutationResult(sent=False, applied="no", reason=error.reason)
-        except Exception as error:  # noqa: BLE001  (nothing was sent yet, and the workflow has to know that)
-            return not_sent(f"the last look failed: {type(error).__name__}: {error}")
-        if not why and self._clock() - started > SEND_DEADLINE:
-            why = f"more than {SEND_DEADLINE:.0f} s passed between the look and the call"
-        if why:
-            return not_sent(why, lock_lost=lock_lost)
-        late = ADD_RESPONSE_GRACE if step is ADD else 0.0
-        under_way = in_background(lambda: step.send(etcd, status, step_input.context, REQUEST_DEADLINE), "etcd-call")
-        report = self._watch_effect(under_way, lambda: step.has_effect(etcd, step_input.context), status.leader, late)
-        if not report.sent or activity.is_worker_shutdown():
-            return report
-        with suppress(MemberflowError), heartbeating("looking for the effect", status.leader):
-            return replace(report, status_check=_look_after(etcd, step_input, step, report, status))
-        return report
+        except Exception as error:  # noqa: BLE001  (nothing has been sent yet, and the workflow must know that)
+            return not_sent(f"the status check before the request failed ({type(error).__name__}): {error}")
+        if not abort_reason and self._clock() - started > SEND_DEADLINE:
+            abort_reason = f"the status check is stale (more than {SEND_DEADLINE:.0f}s old)"
+        if abort_reason:
+            return not_sent(abort_reason, lock_lost=lock_lost)
+        grace_period = ADD_RESPONSE_GRACE_PERIOD if step is ADD else 0.0
+        request = in_background(lambda: step.send(etcd, status, step_input.context, REQUEST_DEADLINE), "etcd-request")
+        result = self._wait_for_response_or_effect(
+            request, lambda: step.has_effect(etcd, step_input.context), status.leader, grace_period
+        )
+        if not result.sent or activity.is_worker_shutdown():
+            return result
+        with suppress(MemberflowError), heartbeating("checking whether the request took effect", status.leader):
+            return replace(result, status_check=_check_status_after_request(etcd, step_input, step, result, status))
+        return result
 
-    def _watch_effect(
-        self, call: Future[object], has_effect: Callable[[], bool], sent_to: str, late: float
+    def _wait_for_response_or_effect(
+        self, request: Future[object], has_effect: Callable[[], bool], recipient_id: str, grace_period: float
     ) -> MutationResult:
-        """Waits for the answer or the effect of a call. `late`: seconds to wait for the answer after the effect."""
-        done = MutationResult(sent=True, applied="yes", sent_to=sent_to)
+        """
+        Wait until the request gets a response or its effect becomes visible.
+
+        Once the effect is visible, the response has another `grace_period` seconds to arrive before it counts as lost.
+        """
+        applied = MutationResult(sent=True, applied="yes", sent_to=recipient_id)
         while True:
-            activity.heartbeat("waiting for etcd's answer", sent_to)
+            activity.heartbeat("waiting for etcd's response", recipient_id)
             try:
-                answer = call.result(EFFECT_INTERVAL)
-                added = answer.id if isinstance(answer, Member) else ""
-                return replace(done, member_id=added)
+                response = request.result(EFFECT_POLL_INTERVAL)
+                return replace(applied, member_id=response.id) if isinstance(response, Member) else applied
             except TimeoutError:
                 pass
             except MemberflowError as error:
-                return replace(_report(error), sent_to=sent_to)
+                return replace(_result_from_error(error), sent_to=recipient_id)
             with suppress(MemberflowError):
-                if has_effect() and not wait([call], late).done:
-                    return replace(done, response_lost=True)
+                if has_effect() and not wait([request], grace_period).done:
+                    return replace(applied, response_lost=True)
 
 
-def _look_after(
-    etcd: Etcd, step_input: StepInput, step: Step, report: MutationResult, before: ClusterStatus
+def _check_status_after_request(
+    etcd: Etcd, step_input: StepInput, step: Step, result: MutationResult, status_before: ClusterStatus
 ) -> StatusCheckResult:
-    """The look after a call, judged for the same step."""
-    context, was_added = step_input.context, step is ADD and report.applied != "no"
+    """Check the cluster's status after a request, and evaluate it for the same step."""
+    context, was_added = step_input.context, step is ADD and result.applied != "no"
     context = replace(
-        context, member_id=report.member_id or context.member_id, was_added=context.was_added or was_added
+        context, member_id=result.member_id or context.member_id, was_added=context.was_added or was_added
     )
     if step.removes:
-        context = replace(context, avoid=(*context.avoid, context.member_id, *before.endpoints_of(context.member_id)))
+        endpoints = status_before.endpoints_of(context.member_id)
+        context = replace(context, avoid=(*context.avoid, context.member_id, *endpoints))
     step_input = replace(step_input, context=context)
     return evaluate(check_status_for_step(etcd, step_input), step_input)
 
 
-def _objection(verdict: Verdict) -> str:
+def _reason_not_ready(verdict: Verdict) -> str | None:
+    """Return why the verdict rules out sending the request, or None if it is Ready."""
     match verdict:
         case Ready():
-            return ""
+            return None
         case Done():
-            return "the effect is already there"
+            return "the step has already taken effect"
     return verdict.message
 
 
-def _report(error: MemberflowError) -> MutationResult:
+def _result_from_error(error: MemberflowError) -> MutationResult:
     if isinstance(error, InvalidConfiguration):
         return not_sent(str(error))  # no connection was made
     applied = error.applied if isinstance(error, EtcdError) else "maybe"

@@ -1,4 +1,4 @@
-"""The earlier changes of a cluster, by their outcomes, for as long as Temporal keeps them."""
+"""Lookups of a cluster's past changes and their outcomes, for as long as Temporal retains them."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from temporalio.service import RPCError
 
 from activities.clusters_file import Clusters
 from activities.temporal_client import TemporalClient
-from memberflow.client.runs import Handle, Run, find, list_runs, lock_holder
+from memberflow.client.runs import Run, find, list_runs, lock_holder
 from memberflow.membership.checks import Check
 from memberflow.membership.cluster_identity import check_identity
 from memberflow.membership.errors import ClusterUnreachable, WrongCluster
@@ -29,159 +29,167 @@ from memberflow.messages.outcomes import SUCCESSES, Outcome, read_outcome
 
 T = TypeVar("T")
 
+# Seconds between visibility queries while waiting for the current run to be listed.
+_VISIBILITY_POLL_INTERVAL = 0.2
 
-async def last_outcome(client: Client, cluster: str) -> Outcome | None:
-    """The outcome of the latest change of the cluster that went through."""
-    last = await _last_with_turn(client, cluster)
-    if last and last.status == "completed" and (outcome := await _outcome(client, last)):
+
+async def last_successful_outcome(client: Client, cluster: str) -> Outcome | None:
+    """Return the outcome of the cluster's most recent successful change, or None if there is none."""
+    holder = await _last_lock_holder(client, cluster)
+    if holder and holder.status == "completed" and (outcome := await _fetch_outcome(client, holder)):
         return outcome
-    # The first row is nearly always enough.
-    async for run in _changes(client, cluster, WORKFLOW_TYPES.values(), " AND ExecutionStatus = 'Completed'", page=5):
-        if outcome := await _outcome(client, run):
+    # The first result is nearly always enough, so keep the page small.
+    async for run in _list_completed_changes(client, cluster, WORKFLOW_TYPES.values(), page_size=5):
+        if outcome := await _fetch_outcome(client, run):
             return outcome
     return None
 
 
-def check_cluster_status(
-    question: PreflightInput | CompareInput,
+def check_status_and_identity(
+    activity_input: PreflightInput | CompareInput,
     clusters: Clusters,
     temporal: TemporalClient,
-    instead: Callable[[ClusterStatus], str],
+    workaround: Callable[[ClusterStatus], str | None],
 ) -> tuple[Etcd, ClusterStatus, tuple[Check, ...]]:
     """
-    A look for a change or an apply. The first one is refused where it shows another cluster than earlier changes saw.
+    Check the cluster's status for a change or an apply, and return the client, the status and any identity refusal.
 
-    `instead`: as for `Temporal.ask`, from that look.
+    The first status check is refused if it finds a different cluster ID from the one that past changes recorded.
+    `workaround` maps the status to the `workaround` argument of `TemporalClient.call_or_default`.
     """
-    cluster = question.cluster
-    if question.cluster_id:
-        etcd = clusters.connect(cluster).expecting(question.cluster_id, question.voter_urls)
+    cluster = activity_input.cluster
+    if activity_input.cluster_id:
+        etcd = clusters.connect(cluster).expecting(activity_input.cluster_id, activity_input.voter_urls)
         return etcd, etcd.check_status(), ()
     etcd, status = find_cluster(cluster, clusters, temporal, lambda etcd: etcd.check_status())
-    last = temporal.call_or_default(last_outcome(temporal.client, cluster), None, instead(status))
-    # Where the clusters file has the cluster's ID, every look is checked against that.
-    known = last.cluster_id if last and not clusters.cluster_id(cluster) else None
-    if not (refused := check_identity(status, known or "")):
+    outcome = temporal.call_or_default(last_successful_outcome(temporal.client, cluster), None, workaround(status))
+    # If the clusters file pins the cluster ID, every status check is already verified against that.
+    recorded_id = outcome.cluster_id if outcome and not clusters.cluster_id(cluster) else None
+    if not (refusals := check_identity(status, recorded_id or "")):
         clusters.record_cluster_id(cluster, status.cluster_id)
-    return etcd, status, refused
+    return etcd, status, refusals
 
 
 def find_cluster(
-    cluster: str, clusters: Clusters, temporal: TemporalClient, ask: Callable[[Etcd], T]
+    cluster: str, clusters: Clusters, temporal: TemporalClient, probe: Callable[[Etcd], T]
 ) -> tuple[Etcd, T]:
     """
-    The client of a cluster, and the answer of `ask`. Raises a MemberflowError where the cluster gives none.
+    Connect to a cluster, and return the client and the result of `probe`. Raises MemberflowError if that fails.
 
-    Where the configured endpoints fail, it tries the voters' URLs that the last change has noted: every member in the
-    clusters file may have been replaced since, or started anew as another cluster.
+    If the configured endpoints fail, fall back to the voter URLs that the last successful change recorded. Every member
+    in the clusters file may since have been replaced, or bootstrapped again as a different cluster.
     """
     etcd = clusters.connect(cluster)
     try:
-        return etcd, ask(etcd)
+        return etcd, probe(etcd)
     except (ClusterUnreachable, WrongCluster):
-        last = temporal.call_or_default(last_outcome(temporal.client, cluster), None)
-        if last is None or not last.cluster_id:
+        outcome = temporal.call_or_default(last_successful_outcome(temporal.client, cluster), None)
+        if outcome is None or not outcome.cluster_id:
             raise
-        etcd = etcd.expecting(last.cluster_id, last.voter_urls)
-        return etcd, ask(etcd)
+        etcd = etcd.expecting(outcome.cluster_id, outcome.voter_urls)
+        return etcd, probe(etcd)
 
 
 @dataclass(frozen=True)
 class EarlierRuns:
-    """The work of the latest runs of one change. A run that was cancelled or ended from outside has no outcome."""
+    """What the recent runs of one change did. Runs that were cancelled or terminated have no outcome to go by."""
 
-    #: The ID of the member that they removed, or may have removed. Empty: none.
-    removed: str = ""
-    #: The time of that removal, for a person.
-    when: str = ""
-    #: The ID of the member that they promoted, where no run has gone through since. Empty: none.
-    promoted: str = ""
+    #: The ID of the member that they removed or may have removed, if any.
+    removed_id: str | None = None
+    #: When that removal happened, as a phrase for messages: "on 2026-01-31 at 12:00 UTC".
+    removed_at: str = ""
+    #: The ID of the member that they promoted, if any, provided that no run has succeeded since.
+    promoted_id: str | None = None
 
 
-async def earlier_runs(client: Client, workflow_id: str, wanted: str, within: timedelta | None) -> EarlierRuns:
+async def earlier_runs(client: Client, workflow_id: str, old_member: str, max_age: timedelta | None) -> EarlierRuns:
     """
-    The work of the latest runs of this change, back to the last that went through.
+    Summarize the recent runs of a change, back to the last successful one.
 
-    `wanted`: the member that leaves, by name or ID. A replacement by the same new member may have been for
-    another one. `within`: only a removal that ended so long ago at most, by Temporal's clock.
+    Only runs that targeted `old_member` (a name or an ID) count, because an earlier replacement with the same new
+    member may have had a different old member. If `max_age` is given, older removals are ignored.
     """
-    found = EarlierRuns()
-    async for run in _ended_runs(client, workflow_id, within):
-        end = await _outcome(client, run)
-        leaving = end and next((i for text, i in end.leaving.items() if matches_member(wanted, i, text)), "")
-        if not end or not leaving:
+    summary = EarlierRuns()
+    async for run in _closed_runs(client, workflow_id, max_age):
+        outcome = await _fetch_outcome(client, run)
+        if not outcome:
             continue
-        is_done = end.outcome in SUCCESSES
-        if not found.removed and (is_done or REMOVE.name in end.attempts) and _is_within(run, within):
-            closed = run.info.close_time.ToDatetime(UTC)
-            found = replace(found, removed=leaving, when=f"on {closed:%Y-%m-%d at %H:%M} UTC")
-        if is_done:
+        old_member_id = next(
+            (member_id for name, member_id in outcome.leaving.items() if matches_member(old_member, member_id, name)),
+            None,
+        )
+        if not old_member_id:
+            continue
+        succeeded = outcome.outcome in SUCCESSES
+        if not summary.removed_id and (succeeded or REMOVE.name in outcome.attempts) and _closed_within(run, max_age):
+            closed_at = run.info.close_time.ToDatetime(UTC)
+            summary = replace(summary, removed_id=old_member_id, removed_at=f"on {closed_at:%Y-%m-%d at %H:%M} UTC")
+        if succeeded:
             break
-        if PROMOTE.name in end.attempts:
-            found = replace(found, promoted=end.member_id or "")
-    return found
+        if PROMOTE.name in outcome.attempts:
+            summary = replace(summary, promoted_id=outcome.member_id or None)
+    return summary
 
 
-def _is_within(run: Run, time: timedelta | None) -> bool:
-    """Whether a run ended so long ago at most. Always True without a `time`."""
-    return time is None or activity.info().scheduled_time - run.info.close_time.ToDatetime(UTC) < time
+def _closed_within(run: Run, max_age: timedelta | None) -> bool:
+    """Return whether the run closed less than `max_age` ago, by Temporal's clock. Always True if `max_age` is None."""
+    return max_age is None or activity.info().scheduled_time - run.info.close_time.ToDatetime(UTC) < max_age
 
 
-async def _ended_runs(client: Client, workflow_id: str, within: timedelta | None) -> AsyncGenerator[Run]:
+async def _closed_runs(client: Client, workflow_id: str, max_age: timedelta | None) -> AsyncGenerator[Run]:
     """
-    The ended runs of a change, the latest first.
+    Yield the closed runs of a change, most recent first. The caller must apply a timeout.
 
-    Temporal knows only a workflow's latest run by its ID, and that is the run that asks. The last run that had the turn
-    is known by the turn, if no other change has had it since. It comes first here when it ended `within` that time:
-    later runs found its work done. All others need Temporal's list, which may be late. This waits until the list has
-    the run that asks. Nearly always it has the runs before then, too: only after it was away, some may come minutes
-    later. The caller gives a deadline.
+    Describing a workflow ID returns only its latest run, which is the current one. The last run that held the cluster
+    lock can be found through the lock, unless another change has held it since. That run is yielded first if it closed
+    within `max_age`, because any later runs found its work already done.
+
+    All other runs come from visibility, which is eventually consistent, so this waits until the current run is listed.
+    By then the earlier runs are nearly always listed too; only after a visibility outage can some arrive minutes later.
     """
-    last = await _last_with_turn(client, parse_change_id(workflow_id)[0])
-    if last and last.workflow_id == workflow_id and not last.is_open and _is_within(last, within):
-        yield last
-    asking = activity.info().workflow_run_id
-    query = f"WorkflowId = '{workflow_id}' OR RunId = '{asking}'"
+    holder = await _last_lock_holder(client, parse_change_id(workflow_id)[0])
+    if holder and holder.workflow_id == workflow_id and not holder.is_open and _closed_within(holder, max_age):
+        yield holder
+    current_run_id = activity.info().workflow_run_id
+    query = f"WorkflowId = '{workflow_id}' OR RunId = '{current_run_id}'"
     while True:
-        listed = [run async for run in list_runs(client, query, retry=False)]
-        if asking in [run.run_id for run in listed]:
+        runs = [run async for run in list_runs(client, query, retry=False)]
+        if current_run_id in [run.run_id for run in runs]:
             break
-        await asyncio.sleep(0.2)
-    for run in listed:
+        await asyncio.sleep(_VISIBILITY_POLL_INTERVAL)
+    for run in runs:
         if run.workflow_id == workflow_id and not run.is_open:
             yield run
 
 
-async def _last_with_turn(client: Client, cluster: str) -> Run | None:
-    """The last change of the cluster that had its turn. Temporal knows it by the ID of the turn."""
+async def _last_lock_holder(client: Client, cluster: str) -> Run | None:
+    """Return the change that most recently held the cluster lock. This does not depend on visibility."""
     lock = await find(client, lock_id(cluster))
-    return (
-        await lock_holder(client, lock)
-        if lock and operation_of(cluster, lock.info.parent_execution.workflow_id)
-        else None
-    )
+    if lock and operation_of(cluster, lock.info.parent_execution.workflow_id):
+        return await lock_holder(client, lock)
+    return None
 
 
-def _changes(
-    client: Client, cluster: str, types: Iterable[str], more: str = "", page: int = 1000
+def _list_completed_changes(
+    client: Client, cluster: str, workflow_types: Iterable[str], page_size: int
 ) -> AsyncGenerator[Run]:
-    """The runs of the cluster's changes, the latest first."""
-    names = ", ".join(f"'{name}'" for name in types)
-    query = f"WorkflowId STARTS_WITH '{change_id_prefix(cluster)}' AND WorkflowType IN ({names}){more}"
-    return list_runs(client, query, page, retry=False)
+    """List the cluster's completed changes from visibility, most recent first."""
+    quoted_types = ", ".join(f"'{name}'" for name in workflow_types)
+    query = (
+        f"WorkflowId STARTS_WITH '{change_id_prefix(cluster)}' AND WorkflowType IN ({quoted_types})"
+        " AND ExecutionStatus = 'Completed'"
+    )
+    return list_runs(client, query, page_size, retry=False)
 
 
-async def _outcome(client: Client, run: Run) -> Outcome | None:
-    """The outcome of a run that has closed. None where it has none that this worker can read."""
+async def _fetch_outcome(client: Client, run: Run) -> Outcome | None:
+    """Return the outcome of a closed run, or None if it has none that this worker can decode."""
+    handle = client.get_workflow_handle(run.workflow_id, run_id=run.run_id)
     try:
-        return read_outcome([await _handle(client, run).result(follow_runs=False)])
+        return read_outcome([await handle.result(follow_runs=False)])
     except WorkflowFailureError as failure:
         return read_outcome(getattr(failure.cause, "details", ()))
     except RPCError:
         raise
-    except Exception:  # noqa: BLE001  (a foreign worker may have returned anything, also with another key)
+    except Exception:  # noqa: BLE001  (a foreign worker may have returned anything, or used another encryption key)
         return None
-
-
-def _handle(client: Client, run: Run) -> Handle:
-    return client.get_workflow_handle(run.workflow_id, run_id=run.run_id)

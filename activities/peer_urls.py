@@ -1,7 +1,8 @@
 """
-Peer URLs in the spelling of the cluster.
+Normalization of peer URLs to the spelling in the cluster's member list.
 
-Etcd keeps a URL as it was written, and an address has many spellings: in capitals, by a DNS name, by an IP address.
+etcd stores a URL as it was written, but the same address can be written in many ways: in upper or lower case, as a DNS
+name, or as an IP address.
 """
 
 from __future__ import annotations
@@ -18,34 +19,36 @@ from memberflow.membership.verdicts import Pass
 
 def normalize_peer_urls(etcd: Etcd, status: ClusterStatus, peer_urls: tuple[str, ...]) -> tuple[str, ...]:
     """
-    The same peer URLs. Where one leads to the address of a listed peer URL, it is spelled as in the member list.
+    Replace each URL that resolves to the address of an existing member's peer URL with that member's URL.
 
-    A name with the addresses of two members becomes the URLs of both, so that it is refused and not taken for one.
+    A host name that resolves to two members expands to the URLs of both, so that the request is refused instead of
+    being matched to one of them.
     """
-    owners = {url: member.id for member in status.members for url in member.peer_urls}
-    listed = {url: place for url in owners if (place := host_port_of(url))}
-    asked = {url: place for url in peer_urls if url not in listed and (place := host_port_of(url))}
-    if not asked:
+    member_id_by_url = {url: member.id for member in status.members for url in member.peer_urls}
+    existing = {url: host_port for url in member_id_by_url if (host_port := host_port_of(url))}
+    unmatched = {url: host_port for url in peer_urls if url not in existing and (host_port := host_port_of(url))}
+    if not unmatched:
         return peer_urls
-    ports = {port for _, port in asked.values()}
-    known = etcd.resolve(host for host, port in (*asked.values(), *listed.values()) if port in ports)
+    ports = {port for _, port in unmatched.values()}
+    addresses_by_host = etcd.resolve(host for host, port in (*unmatched.values(), *existing.values()) if port in ports)
 
-    def spelled(url: str) -> Iterable[str]:
-        host, port = asked.get(url, ("", 0))
-        own = known.get(host, frozenset())
-        same = {
-            owners[theirs]: theirs
-            for theirs, (other, at) in listed.items()
-            if at == port and (other == host or own & known.get(other, frozenset()))
+    def normalize(url: str) -> Iterable[str]:
+        host, port = unmatched.get(url, ("", 0))
+        addresses = addresses_by_host.get(host, frozenset())
+        url_by_member_id = {
+            member_id_by_url[member_url]: member_url
+            for member_url, (member_host, member_port) in existing.items()
+            if member_port == port
+            and (member_host == host or addresses & addresses_by_host.get(member_host, frozenset()))
         }
-        return same.values() or (url,)
+        return url_by_member_id.values() or (url,)
 
-    return tuple(dict.fromkeys(chain.from_iterable(map(spelled, peer_urls))))
+    return tuple(dict.fromkeys(chain.from_iterable(map(normalize, peer_urls))))
 
 
-def check_url_spelling(name: str, asked: tuple[str, ...], listed: tuple[str, ...]) -> tuple[Check, ...]:
-    """A remark only where etcd writes a member's peer URLs in another way."""
-    if asked == listed:
+def check_url_spelling(name: str, requested: tuple[str, ...], normalized: tuple[str, ...]) -> tuple[Check, ...]:
+    """Return an informational check if etcd spells the member's peer URLs differently from the request."""
+    if requested == normalized:
         return ()
-    evidence = f"{name} at {', '.join(asked)} is known to etcd as {', '.join(listed)}: the same address"
-    return (Check("spelling", Pass(evidence, "write it as etcd does, so that both can be compared by eye")),)
+    message = f"{name} at {', '.join(requested)} is known to etcd as {', '.join(normalized)}, which is the same address"
+    return (Check("spelling", Pass(message, "use etcd's spelling, so that the URLs are easy to compare")),)

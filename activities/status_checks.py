@@ -1,4 +1,4 @@
-"""The looks: activities that only read, and that Temporal may therefore retry."""
+"""Status checks and other read-only activities, which Temporal can safely retry."""
 
 from __future__ import annotations
 
@@ -22,23 +22,32 @@ from memberflow.membership.checks import (
     check_zombies,
     warnings,
 )
+from memberflow.membership.codes import Code
 from memberflow.membership.errors import InvalidConfiguration, MemberflowError, WrongCluster
 from memberflow.membership.etcd import Etcd
 from memberflow.membership.etcd_errors import NO_ACCESS, EtcdError, has_kind
 from memberflow.membership.model import ClusterStatus
 from memberflow.membership.reason import Reason
 from memberflow.membership.steps import STEPS
-from memberflow.membership.verdicts import Done, Ready, Refuse, Verdict, foreign_learners, hint_for_foreign_learner
+from memberflow.membership.verdicts import (
+    Done,
+    Ready,
+    Refuse,
+    Verdict,
+    Warn,
+    foreign_learners,
+    hint_for_foreign_learner,
+)
 from memberflow.messages.activity_io import InspectInput, StatusCheckResult, StepInput
 from memberflow.messages.inspection import Inspection, Reachability
 from memberflow.messages.lock import LockState
 
-# A change or an apply is refused when its first look has failed for so long: a person may be waiting.
+# A change or an apply is refused if its first status check keeps failing for this long. An operator may be waiting.
 _FIRST_CHECK_TIMEOUT = timedelta(minutes=1)
 
 
 class StatusChecks:
-    """The looks, on the clusters of this worker."""
+    """The read-only activities for this worker's clusters."""
 
     def __init__(self, clusters: Clusters, temporal: TemporalClient) -> None:
         self._clusters = clusters
@@ -46,87 +55,102 @@ class StatusChecks:
 
     @activity.defn
     async def load_cluster_config(self, cluster: str) -> ClusterConfig:
-        """All that a workflow needs of the clusters file."""
+        """Return the settings from the clusters file that a workflow needs."""
         with as_application_errors(is_final=lambda _: True):
-            # Threads: a file may be on a mount that hangs, and the event loop sends the heartbeats of all activities.
+            # Read in a thread: the file may be on a hung mount, and the event loop sends every activity's heartbeats.
             policy = await asyncio.to_thread(self._clusters.policy, cluster)
             task_queue = await asyncio.to_thread(self._clusters.task_queue, cluster)
         return ClusterConfig(task_queue, policy.change_timeout.total_seconds())
 
     @activity.defn
     async def list_clusters(self, _: None = None) -> list[Reachability]:
-        """The clusters of the clusters file and the queues that their activities run on."""
+        """List the clusters in the clusters file, with their task queues, endpoints and configuration errors."""
         with as_application_errors(is_final=lambda _: True):
-            return await asyncio.to_thread(self._reachabilities)
+            return await asyncio.to_thread(self._describe_clusters)
 
-    def _reachabilities(self) -> list[Reachability]:
-        return [self._reachability(name) for name in self._clusters.names()]
+    def _describe_clusters(self) -> list[Reachability]:
+        return [self._describe_cluster(cluster) for cluster in self._clusters.names()]
 
-    def _reachability(self, name: str) -> Reachability:
-        problem = self._clusters.problem(name)
+    def _describe_cluster(self, cluster: str) -> Reachability:
+        config_error = self._clusters.problem(cluster)
         try:
-            queue, endpoints = self._clusters.task_queue(name), self._clusters.endpoints(name)
-            return Reachability(name, queue, endpoints=endpoints, warnings=(problem,) if problem else ())
+            task_queue, endpoints = self._clusters.task_queue(cluster), self._clusters.endpoints(cluster)
         except InvalidConfiguration as error:
-            return Reachability(name, "", problem=Reason(problem or str(error), error.hint, error.name))
+            return Reachability(cluster, "", problem=Reason(config_error or str(error), error.hint, error.name))
+        config_warnings = (Warn(config_error, code=Code.CONFIGURATION_INVALID),) if config_error else ()
+        return Reachability(cluster, task_queue, endpoints=endpoints, warnings=config_warnings)
 
     @activity.defn(no_thread_cancel_exception=True)
     def check_status(self, step_input: StepInput) -> StatusCheckResult:
-        """One look, judged: a linearizable member list, every member's own status, raft's view of their logs."""
+        """
+        Check the cluster's status and evaluate it for a step.
+
+        The status consists of a linearizable member list, each member's own status, and the leader's Raft progress.
+        """
         with as_application_errors(), heartbeating():
             etcd = self._clusters.connect(step_input.cluster).expecting(
                 step_input.context.cluster_id, step_input.voter_urls
             )
-            step_input = with_policy(step_input, self._clusters)
+            step_input = with_worker_policy(step_input, self._clusters)
             return evaluate(check_status_for_step(etcd, step_input), step_input)
 
     @activity.defn(no_thread_cancel_exception=True)
-    def inspect_cluster(self, look: InspectInput) -> Inspection:
-        """One look for a person, which is not judged, and whose turn it is to change the cluster."""
-        name, temporal = look.cluster, self._temporal
+    def inspect_cluster(self, inspect_input: InspectInput) -> Inspection:
+        """Return the cluster's status, the state of its lock and any warnings, for `memberflow status`."""
+        cluster, temporal = inspect_input.cluster, self._temporal
         with as_application_errors(), heartbeating():
-            etcd, status = find_cluster(name, self._clusters, temporal, lambda etcd: etcd.check_status())
+            etcd, status = find_cluster(cluster, self._clusters, temporal, lambda etcd: etcd.check_status())
             status = etcd.with_peer_connectivity(status)
-            lock = temporal.call_or_default(read_lock(temporal.client, name), LockState())
-            # While a change has the turn, its learner is no oddity, and the change itself reports its missing links.
-            alone = () if lock.holder else foreign_learners(status.members, self._clusters.policy(name))
-            told = (
-                f"No join of this Temporal runs for learner {x.label}: {hint_for_foreign_learner(name, status, x)}"
-                for x in alone
+            lock = temporal.call_or_default(read_lock(temporal.client, cluster), LockState())
+            # While a change holds the lock, a learner is expected, and the change reports its peer connectivity.
+            unmanaged_learners = () if lock.holder else foreign_learners(status.members, self._clusters.policy(cluster))
+            learner_warnings = (
+                Warn(
+                    f"{learner.label} is a learner, but no join is running for it in this Temporal namespace",
+                    hint_for_foreign_learner(cluster, status, learner),
+                    code=Code.FOREIGN_LEARNER_PRESENT,
+                )
+                for learner in unmanaged_learners
             )
-            linked = status.without(*(learner.id for learner in status.learners)) if lock.holder else status
-            configured = check_configured_endpoints(status, self._clusters.endpoints(name))
-            checks = (*check_peer_connectivity(linked), *check_zombies(status), *configured)
-            return Inspection(name, status, lock, (*warnings(checks), *told))
+            peer_status = status.without(*(learner.id for learner in status.learners)) if lock.holder else status
+            endpoint_checks = check_configured_endpoints(status, self._clusters.endpoints(cluster))
+            checks = (*check_peer_connectivity(peer_status), *check_zombies(status), *endpoint_checks)
+            return Inspection(cluster, status, lock, (*warnings(checks), *learner_warnings))
 
     @activity.defn(no_thread_cancel_exception=True)
-    def check_access(self, look: InspectInput) -> Refuse | None:
-        """A refusal where this worker's credentials may not change the cluster's members."""
+    def check_access(self, inspect_input: InspectInput) -> Refuse | None:
+        """Return a refusal if this worker's credentials do not permit membership changes, or None if they do."""
         with as_application_errors(), heartbeating():
-            return find_access_refusal(self._clusters.connect(look.cluster))
+            return find_access_refusal(self._clusters.connect(inspect_input.cluster))
 
 
 def is_fatal_at_first_check(error: MemberflowError) -> bool:
     """
-    Whether an error at the first look refuses the change: if no other look would help, or after _PATIENCE.
+    Return whether an error in the first status check refuses the change instead of being retried.
 
-    Both stamps are Temporal's, so the worker's clock does not matter. The time without a worker is in them.
+    It does if retrying cannot help, or once _FIRST_CHECK_TIMEOUT has passed. Both timestamps come from Temporal, so the
+    worker's clock does not matter. Time during which no worker was running counts toward the timeout.
     """
     info = activity.info()
-    tried_for = info.current_attempt_scheduled_time - info.scheduled_time
-    lasts = has_kind(error, *NO_ACCESS) or isinstance(error, (InvalidConfiguration, WrongCluster))
-    return lasts or tried_for >= _FIRST_CHECK_TIMEOUT
+    retrying_for = info.current_attempt_scheduled_time - info.scheduled_time
+    is_permanent = has_kind(error, *NO_ACCESS) or isinstance(error, (InvalidConfiguration, WrongCluster))
+    return is_permanent or retrying_for >= _FIRST_CHECK_TIMEOUT
 
 
-def with_policy(step_input: StepInput, clusters: Clusters) -> StepInput:
-    """The order as this worker judges it: by the policy of its own clusters file."""
+def with_worker_policy(step_input: StepInput, clusters: Clusters) -> StepInput:
+    """Return the input with its policy replaced by the one in this worker's clusters file."""
     return replace(step_input, context=replace(step_input.context, policy=clusters.policy(step_input.cluster)))
 
 
 def check_status_for_step(etcd: Etcd, step_input: StepInput) -> ClusterStatus:
-    """One look, with all that the judgement of this step needs, or with the links that its effect has changed."""
+    """
+    Check the cluster's status, and collect the additional data that the step needs.
+
+    If the step is ready, that is whatever its evaluation requires. If it is done, that is the peer connectivity, which
+    the step has changed.
+    """
     status, step = etcd.check_status(step_input.context.avoid), STEPS[step_input.step]
-    match evaluate_step(step_input, status):
+    match _step_verdict(status, step_input):
         case Ready():
             return step.enrich(etcd, status, step_input.context)
         case Done() if step.confirm:
@@ -134,18 +158,18 @@ def check_status_for_step(etcd: Etcd, step_input: StepInput) -> ClusterStatus:
     return status
 
 
-def evaluate_step(step_input: StepInput, status: ClusterStatus) -> Verdict:
+def _step_verdict(status: ClusterStatus, step_input: StepInput) -> Verdict:
     step = STEPS[step_input.step]
-    evaluate = step.confirm if step_input.confirming and step.confirm else step.evaluate
-    return evaluate(status, step_input.context)
+    evaluator = step.confirm if step_input.confirming and step.confirm else step.evaluate
+    return evaluator(status, step_input.context)
 
 
 def evaluate(status: ClusterStatus, step_input: StepInput) -> StatusCheckResult:
-    """The look, judged for the order's step."""
+    """Evaluate a cluster status for the input's step, and return the verdict together with any warnings."""
     confirm = None if step_input.confirming else STEPS[step_input.step].confirm
     return StatusCheckResult(
         status,
-        evaluate_step(step_input, status),
+        _step_verdict(status, step_input),
         confirm(status, step_input.context) if confirm and step_input.context.member_id else None,
         warnings(check_cluster(status)),
         check_new_member(status, step_input.context.member_id),
@@ -154,7 +178,7 @@ def evaluate(status: ClusterStatus, step_input: StepInput) -> StatusCheckResult:
 
 
 def find_access_refusal(etcd: Etcd) -> Refuse | None:
-    """A refusal where this worker's credentials may not change the cluster's members."""
+    """Return a refusal if this worker's credentials do not permit membership changes, or None if they do."""
     try:
         etcd.check_access()
     except EtcdError as error:

@@ -1,4 +1,4 @@
-"""The questions of activities to Temporal itself, from threads as well as from the event loop."""
+"""A Temporal client that activities can use from their threads as well as from the event loop."""
 
 from __future__ import annotations
 
@@ -16,76 +16,78 @@ from memberflow.messages.ids import lock_id
 
 T = TypeVar("T")
 
-# Seconds for a question whose answer is wanted at once.
-_ASK_DEADLINE = 3.0
+# How many seconds a threaded activity waits for Temporal.
+_CALL_TIMEOUT = 3.0
 
 
 class TemporalClient:
-    """A client and the event loop that it belongs to. It must be created on that loop."""
+    """A Temporal client together with its event loop. It must be created on that loop."""
 
     def __init__(self, client: Client) -> None:
         self.client = client
         self._loop = asyncio.get_running_loop()
 
-    def call(self, question: Coroutine[Any, Any, T]) -> T:
+    def call(self, coroutine: Coroutine[Any, Any, T]) -> T:
         """
-        The answer to `question`, for a caller in a thread.
+        Run `coroutine` on the client's event loop and return its result. Call this from an activity's thread.
 
-        Raises TimeoutError where no answer comes soon. It cancels the question then, to spare a busy Temporal.
+        Raises TimeoutError after _CALL_TIMEOUT seconds, and cancels the coroutine to avoid loading a busy server.
         """
-        future = asyncio.run_coroutine_threadsafe(question, self._loop)
+        future = asyncio.run_coroutine_threadsafe(coroutine, self._loop)
         try:
-            return future.result(_ASK_DEADLINE)
+            return future.result(_CALL_TIMEOUT)
         except TimeoutError:
             future.cancel()
             raise
 
-    def call_or_default(self, question: Coroutine[Any, Any, T], otherwise: T, instead: str = "") -> T:
+    def call_or_default(self, coroutine: Coroutine[Any, Any, T], default: T, workaround: str | None = None) -> T:
         """
-        The answer of Temporal, or `otherwise` where it gives none: that must not stop a change.
+        Run a lookup of other changes like `call`, but return `default` if it fails, so that it cannot block a change.
 
-        Where the wrong member could be removed without the answer, `instead` says what a person can do. Then this
-        raises an ApplicationError with the cause and that text.
+        Pass `workaround` if the wrong member could be removed without the result. A failure then raises a retryable
+        ApplicationError instead, whose message gives the cause and the workaround for the operator.
         """
         try:
-            return self.call(question)
+            return self.call(coroutine)
         except Exception as error:
-            cause = str(error) or f"no full answer within {_ASK_DEADLINE:.0f} s"
-            told = f"Temporal does not tell about other changes: {cause}"
-            if instead:
-                raise ApplicationError(f"{told}. {instead}", type="NoRecord") from error
-            activity.logger.warning(told)
-            return otherwise
+            cause = str(error) or f"timed out after {_CALL_TIMEOUT:.0f}s"
+            message = f"cannot look up other changes in Temporal ({cause})"
+            if workaround:
+                raise ApplicationError(f"{message}; {workaround}", type="ChangeLookupFailed") from error
+            activity.logger.warning(message)
+            return default
 
-    async def reason_not_to_send(self, cluster: str, sent_to: str) -> tuple[str, bool]:
+    async def reason_not_to_send(self, cluster: str, recipient_id: str) -> tuple[str | None, bool]:
         """
-        Why an act must not send its call, and whether that is because its change lost the turn. Empty: it may.
+        Return why a mutation must not send its request (None if it may), and whether its change has lost the lock.
 
-        The act asks right before its call. An act that timed out while its worker was frozen learns here that Temporal
-        gave it up. An act whose change was cancelled learns that it is not wanted any more. The question is a
-        heartbeat: it also names to Temporal the member that is about to be sent the call.
+        A mutation calls this immediately before sending. This is how it learns that Temporal timed it out while its
+        worker was frozen, or that its change was cancelled. The check is a heartbeat, so it also records in Temporal
+        which member is about to receive the request.
         """
-        info, details = activity.info(), ("the call is sent", sent_to)
-        beat, lock = await asyncio.gather(
-            self.cancellation_reason(info.task_token, "the act", *details), find(self.client, lock_id(cluster))
+        info = activity.info()
+        cancellation_reason, lock = await asyncio.gather(
+            self._heartbeat_now(info.task_token, "sending the request", recipient_id),
+            find(self.client, lock_id(cluster)),
         )
-        if beat:
-            return beat, False
-        is_mine = await holds_lock(self.client, lock, info.workflow_run_id or "")
-        return ("", False) if is_mine else ("this change does not have the turn", True)
+        if cancellation_reason:
+            return cancellation_reason, False
+        if await holds_lock(self.client, lock, info.workflow_run_id or ""):
+            return None, False
+        return "this change does not hold the cluster lock", True
 
-    async def cancellation_reason(self, task_token: bytes, what: str, *details: object) -> str:
+    async def _heartbeat_now(self, task_token: bytes, *details: object) -> str | None:
         """
-        Why the activity of this token is not wanted any more, though its worker may not know yet. Empty if wanted.
+        Send a heartbeat directly to the server, and return why the mutation must stop, or None if it may continue.
 
-        The question is a heartbeat, which carries `details`.
+        The server may know of a cancellation or timeout that has not reached the worker yet.
         """
         try:
             await self.client.get_async_activity_handle(task_token=task_token).heartbeat(*details)
         except AsyncActivityCancelledError:
-            return f"{what} was cancelled"
+            return "the mutation was cancelled"
         except RPCError as error:
             if error.status is RPCStatusCode.NOT_FOUND:
-                return f"{what} took too long, so Temporal gave it up"
+                return "the mutation has already timed out in Temporal"
             raise
-        return ""
+        return None

@@ -1,5 +1,5 @@
-# A cluster to try memberflow on: three etcd members, a fourth that can join, and a worker with a Temporal of its own.
-# The members keep their data in volumes and speak http.
+# A local environment for trying memberflow: three etcd members, a fourth that is ready to join, and a worker with a
+# local Temporal dev server. The members store their data in volumes and use plain HTTP.
 name: memberflow
 
 x-etcd: &etcd
@@ -7,27 +7,27 @@ x-etcd: &etcd
   restart: unless-stopped
 
 x-etcd-environment: &etcd-environment
-  # A folder below the volume's: etcd makes it, readable by etcd alone.
+  # Use a subdirectory of the volume, so that etcd creates it with owner-only permissions.
   ETCD_DATA_DIR: /var/lib/etcd/data
   ETCD_LISTEN_CLIENT_URLS: http://0.0.0.0:2379
   ETCD_LISTEN_PEER_URLS: http://0.0.0.0:2380
   ETCD_LOG_LEVEL: warn
 
-x-first-members: &first-members
+x-initial-members: &initial-members
   <<: *etcd-environment
   ETCD_INITIAL_CLUSTER: etcd1=http://etcd1:2380,etcd2=http://etcd2:2380,etcd3=http://etcd3:2380
   ETCD_INITIAL_CLUSTER_STATE: new
   ETCD_INITIAL_CLUSTER_TOKEN: memberflow-demo
 
 services:
-  # Temporal has no login. So it runs beside the worker, where only commands in this container reach it.
+  # The Temporal dev server has no authentication, so it runs in the worker's container and is reachable only from there.
   worker:
     image: memberflow
     build: {context: .., dockerfile: deploy/Dockerfile}
     command: [up]
     init: true
     restart: unless-stopped
-    # The worker takes up to 22 s to let acts under way end.
+    # On shutdown, the worker waits up to 22s for in-flight mutations to finish.
     stop_grace_period: 40s
     environment:
       XDG_STATE_HOME: /tmp
@@ -37,13 +37,13 @@ services:
       test: [CMD, python, -c, "import urllib.request as r; r.urlopen('http://127.0.0.1:9464/readyz', timeout=4)"]
       interval: 5s
       start_period: 30s
-    # The folder, not the file: editors replace a file, and a mount would keep showing the old one.
+    # Mount the directory rather than the file: editors replace files, and a file mount would keep the old version.
     volumes: [".:/etc/memberflow:ro"]
 
   etcd1:
     <<: *etcd
     environment:
-      <<: *first-members
+      <<: *initial-members
       ETCD_NAME: etcd1
       ETCD_INITIAL_ADVERTISE_PEER_URLS: http://etcd1:2380
       ETCD_ADVERTISE_CLIENT_URLS: http://etcd1:2379
@@ -52,7 +52,7 @@ services:
   etcd2:
     <<: *etcd
     environment:
-      <<: *first-members
+      <<: *initial-members
       ETCD_NAME: etcd2
       ETCD_INITIAL_ADVERTISE_PEER_URLS: http://etcd2:2380
       ETCD_ADVERTISE_CLIENT_URLS: http://etcd2:2379
@@ -61,13 +61,13 @@ services:
   etcd3:
     <<: *etcd
     environment:
-      <<: *first-members
+      <<: *initial-members
       ETCD_NAME: etcd3
       ETCD_INITIAL_ADVERTISE_PEER_URLS: http://etcd3:2380
       ETCD_ADVERTISE_CLIENT_URLS: http://etcd3:2379
     volumes: ["etcd3:/var/lib/etcd"]
 
-  # Not started with the others: first let it join, and write what it must be started with to etcd4.env (docs/deploy.md).
+  # Not started by default. Run `memberflow join` first and write the member env to etcd4.env (see docs/deploy.md).
   etcd4:
     <<: *etcd
     profiles: [spare]

@@ -1,9 +1,9 @@
 #!/usr/bin/env bash
-# Builds what other machines install, into FOLDER (dist): the wheel, one self-contained file, the alerts, an SBOM, and
-# SHA256SUMS of them.
-# ARCH="x86_64 aarch64" builds the file for each of these processors.
+# Builds the release artifacts into DIRECTORY (default: dist): the wheel, a self-contained executable, the alerting
+# rules, an SBOM and SHA256SUMS.
+# Set ARCH="x86_64 aarch64" to build one executable per architecture.
 #
-#   deploy/dist.sh [FOLDER]
+#   deploy/dist.sh [DIRECTORY]
 set -euo pipefail
 cd "$(dirname "$0")/.."
 out=$(realpath "${1:-dist}")
@@ -12,11 +12,11 @@ version=$("$uv" version --short)
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 
-# The wheel asks for the versions that the tests run with, so that nobody has to name them.
+# Pin the wheel's dependencies to the tested versions, so that users do not need a constraints file.
 mkdir "$work/source"
 cp -r LICENSE NOTICE README.md activities memberflow pyproject.toml worker.py workflows "$work/source"
-sed -e '1i dependencies = [' -e 's/.*/"&",/' -e '$a ]' deploy/constraints.txt >"$work/tested"
-sed -i -e "/^dependencies = \[/r $work/tested" -e '/^dependencies = \[/,/^\]/d' "$work/source/pyproject.toml"
+sed -e '1i dependencies = [' -e 's/.*/"&",/' -e '$a ]' deploy/constraints.txt >"$work/pinned"
+sed -i -e "/^dependencies = \[/r $work/pinned" -e '/^dependencies = \[/,/^\]/d' "$work/source/pyproject.toml"
 rm -f "$out"/memberflow-* "$out"/SHA256SUMS
 "$uv" build --quiet --wheel --out-dir "$out" "$work/source"
 
@@ -26,7 +26,7 @@ rm -f "$out"/memberflow-* "$out"/SHA256SUMS
 "$uv" pip install --quiet --target "$work/shiv" --require-hashes --requirements deploy/shiv.txt
 for arch in ${ARCH:-$(uname -m)}; do
     site="$work/$arch"
-    # The compiled modules of each Python have names of their own, so one folder holds them all.
+    # Extension modules have the Python version in their file names, so one directory can hold all versions.
     for python in 3.11 3.12 3.13 3.14; do
         "$uv" pip install --quiet --python-version "$python" --python-platform "$arch-manylinux_2_28" \
             --target "$site-$python" --require-hashes --requirements "$work/locked.txt"
@@ -35,7 +35,7 @@ for arch in ${ARCH:-$(uname -m)}; do
     "$uv" pip install --quiet --no-deps --target "$site" "$out"/*.whl
     find "$site" -name __pycache__ -prune -exec rm -rf {} +
     PYTHONPATH="$work/shiv" "$uv" run --quiet --no-project python -m shiv.cli --compressed \
-        --console-script memberflow --python '/usr/bin/env python3' --site-packages "$site" --preamble deploy/old_versions.py \
+        --console-script memberflow --python '/usr/bin/env python3' --site-packages "$site" --preamble deploy/remove_old_versions.py \
         --output-file "$out/memberflow-$version-linux-$arch.pyz"
 done
 

@@ -1,5 +1,5 @@
-# Two workers. They need no service, no volume and no rights in Kubernetes. Before the first
-# `kubectl apply -n NAMESPACE -f deploy/kubernetes.yaml`, make its secrets of files (docs/deploy.md says what is in them):
+# Runs two workers. They need no Service, no persistent volume and no RBAC permissions. Create these secrets before you
+# run `kubectl apply -n NAMESPACE -f deploy/kubernetes.yaml` (docs/deploy.md describes their contents):
 #   kubectl -n NAMESPACE create secret generic memberflow-etcd --from-file=ca.crt --from-file=client.crt --from-file=client.key
 #   kubectl -n NAMESPACE create secret generic memberflow-temporal --from-file=temporal.toml
 apiVersion: v1
@@ -9,7 +9,7 @@ metadata:
   labels:
     app.kubernetes.io/name: memberflow
 data:
-  # Mounted as a folder, so that a changed file reaches the workers. They read it again by themselves.
+  # Mounted as a directory (no subPath), so that updates reach the pods. Workers reload the file automatically.
   clusters.toml: |
     [clusters.prod]
     endpoints = ["https://10.0.0.11:2379", "https://10.0.0.12:2379", "https://10.0.0.13:2379"]
@@ -28,14 +28,15 @@ spec:
   selector:
     matchLabels:
       app.kubernetes.io/name: memberflow
-  # A worker that can't work ends within seconds (2: configuration, 3: Temporal). A roll-out stops there.
+  # A worker that cannot start exits within seconds (code 2: invalid configuration, code 3: Temporal unavailable).
+  # This delay makes a rollout stop at the first such pod.
   minReadySeconds: 10
   template:
     metadata:
       labels:
         app.kubernetes.io/name: memberflow
     spec:
-      # The worker takes up to 22 s to let acts under way end.
+      # On shutdown, the worker waits up to 22s for in-flight mutations to finish.
       terminationGracePeriodSeconds: 40
       automountServiceAccountToken: false
       enableServiceLinks: false
@@ -53,20 +54,20 @@ spec:
           type: RuntimeDefault
       containers:
         - name: worker
-          # The name under which it was pushed. With its digest (NAME@sha256:...) it is the same image for ever.
+          # Replace this with the name in your registry. Add the digest (NAME@sha256:...) to pin the image.
           image: memberflow:0.1.0
           args: ["worker", "--metrics=0.0.0.0:9464"]
           ports:
             - name: metrics
               containerPort: 9464
-          # Alive: its event loop answers.
+          # Succeeds while the worker's event loop is responsive.
           livenessProbe:
             httpGet:
               path: /healthz
               port: metrics
             periodSeconds: 10
             timeoutSeconds: 5
-          # Ready: Temporal answers it, and has seen it poll.
+          # Succeeds while Temporal is reachable and lists the worker as a poller.
           readinessProbe:
             httpGet:
               path: /readyz
@@ -112,7 +113,7 @@ spec:
             secretName: memberflow-temporal
             defaultMode: 0440
 ---
-# A drain takes one worker at a time. While Temporal is away no worker is ready, and a drain may take them all.
+# A node drain evicts one worker at a time. During a Temporal outage no worker is ready, so a drain may evict them all.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
@@ -126,8 +127,8 @@ spec:
     matchLabels:
       app.kubernetes.io/name: memberflow
 ---
-# Only Prometheus, in the namespace `monitoring`, connects to a worker. The worker connects to Temporal, to etcd's client
-# and peer URLs, and to the name service.
+# Ingress is limited to Prometheus in the `monitoring` namespace. Egress is limited to Temporal, the client and peer URLs
+# of etcd, and DNS.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
@@ -148,7 +149,7 @@ spec:
         - port: 9464
           protocol: TCP
   egress:
-    # The members of etcd.
+    # etcd members.
     - to:
         - ipBlock:
             cidr: 10.0.0.0/24
@@ -161,7 +162,7 @@ spec:
     - ports:
         - port: 7233
           protocol: TCP
-    # The name service.
+    # DNS.
     - to:
         - namespaceSelector:
             matchLabels:

@@ -1,1 +1,1 @@
-"""Everything of memberflow beside its workflows, its activities and its worker."""
+"""Durable etcd membership changes on Temporal. The workflows, activities and worker live outside this package."""

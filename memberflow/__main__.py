@@ -1,4 +1,4 @@
-"""memberflow: the command line. It speaks to Temporal only, never to etcd."""
+"""The entry point of the memberflow CLI. The CLI connects only to Temporal, never to etcd."""
 
 from __future__ import annotations
 
@@ -12,18 +12,18 @@ try:
     from typer.exceptions import TyperException
 
     from memberflow.cli.app import COMMANDS, app
-    from memberflow.cli.terminal import output_mode, print_failure, print_object, requested_format
+    from memberflow.cli.terminal import error_to_json, output_mode, print_failure, print_json, requested_format
     from memberflow.client.errors import DONE, FAILED, INTERRUPTED, USAGE, CommandError, end_process
 
     for command in COMMANDS:
         import_module(f"memberflow.cli.{command}")
 except KeyboardInterrupt:
-    sys.exit(130)  # INTERRUPTED, which may not be loaded yet
+    sys.exit(130)  # INTERRUPTED, which may not have been imported yet
 
 
 def main() -> None:
-    """The entry of the command line. Ends with the command's exit code, without the interpreter's shutdown."""
-    sys.stdout, sys.stderr = sys.stdout or StringIO(), sys.stderr or StringIO()  # a caller may have closed them
+    """Run the command, and exit with its exit code, bypassing interpreter shutdown (see `end_process`)."""
+    sys.stdout, sys.stderr = sys.stdout or StringIO(), sys.stderr or StringIO()  # None if the caller closed them
     output_mode.format = requested_format(sys.argv[1:])
     try:
         code = app(standalone_mode=False) or DONE
@@ -32,22 +32,22 @@ def main() -> None:
     except typer.Abort:
         code = print_failure(CommandError(INTERRUPTED))
     except TyperException as error:
-        code = _print_usage(error)
+        code = _print_usage_error(error)
     except SystemExit as error:
         code = error.code if isinstance(error.code, int) else FAILED
-    except Exception as error:  # noqa: BLE001  (a crash of the interpreter's shutdown would hide the exit code)
+    except Exception as error:  # noqa: BLE001  (a crash during interpreter shutdown would mask the exit code)
         from memberflow.client.errors import command_error
 
         code = print_failure(command_error(error))
     end_process(code)
 
 
-def _print_usage(error: TyperException) -> int:
-    """Prints the usage and the mistake in the given arguments."""
-    error.message = error.message.replace("Value error, ", "")  # Pydantic's word
+def _print_usage_error(error: TyperException) -> int:
+    """Print a usage error, and return its exit code."""
+    error.message = error.message.replace("Value error, ", "")  # Pydantic's prefix
     cast("Any", error).show()
-    if output_mode.is_object:
-        print_object({"error": error.format_message(), "hint": "--help shows the usage", "code": USAGE})
+    if output_mode.is_json:
+        print_json(error_to_json(CommandError(USAGE, error.format_message(), "run the command with --help")))
     return USAGE
 
 

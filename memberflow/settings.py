@@ -1,4 +1,4 @@
-"""The only reader of the environment."""
+"""Settings from environment variables. No other module reads the environment."""
 
 from __future__ import annotations
 
@@ -19,12 +19,12 @@ if TYPE_CHECKING:
     from temporalio.client import Plugin
     from temporalio.runtime import PrometheusConfig, Runtime
 
-_OF_THE_MACHINE = Path("/etc/memberflow/clusters.toml")
+_SYSTEM_CLUSTERS_FILE = Path("/etc/memberflow/clusters.toml")
 
 
 @dataclass(frozen=True)
 class Deployment:
-    """The Temporal worker deployment that a worker belongs to, and the worker's version in it."""
+    """A Temporal worker deployment, and the worker's build ID within it."""
 
     name: str
     build_id: str
@@ -34,19 +34,19 @@ class Deployment:
 class Settings:
     """All settings that do not come from the command line."""
 
-    #: The queue of the workflows.
+    #: The workflow task queue.
     task_queue: str
     clusters_file: Path
-    #: The arguments for `temporalio.client.Client.connect`. A worker has the plugins of its client.
+    #: The arguments for `temporalio.client.Client.connect`. A worker inherits the plugins of its client.
     temporal: dict[str, Any]
-    #: For workers only. None: they belong to no deployment.
+    #: The worker's deployment. None if the worker is unversioned.
     deployment: Deployment | None = None
-    #: For workers only: host and port of the metrics. None: no metrics.
+    #: The host and port on which a worker serves metrics. None if metrics are disabled.
     metrics: tuple[str, int] | None = None
 
     @property
     def address(self) -> str:
-        """The address of Temporal. Empty: none is configured."""
+        """The Temporal server's address. Empty if none is configured."""
         return str(self.temporal.get("target_host", ""))
 
     @property
@@ -55,54 +55,54 @@ class Settings:
 
     @property
     def is_local_temporal(self) -> bool:
-        """Whether it is the Temporal of `memberflow up`, which is reached by a socket."""
+        """Whether the server is the local Temporal dev server of `memberflow up`, reached through a Unix socket."""
         return self.address.startswith("unix:")
 
     @property
     def patience(self) -> float:
-        """Seconds in which a worker comes up that starts at this moment, as at a boot."""
+        """How many seconds to wait for a server or worker that may still be starting, for example during boot."""
         return 60.0 if self.is_local_temporal else 15.0
 
 
 def read_settings(deployment: str = "", metrics: str = "") -> Settings:
     """
-    The settings from the environment. The connection comes from Temporal's own variables and profiles.
+    Read the settings from the environment, including Temporal's standard variables and profiles.
 
-    `deployment` and `metrics` override their variables.
+    `deployment` and `metrics` override MEMBERFLOW_DEPLOYMENT and MEMBERFLOW_METRICS.
 
-    Raises InvalidConfiguration, with the variable or file, for an unreadable configuration.
+    Raises InvalidConfiguration with a message that names the offending variable or file.
     """
     return Settings(
         task_queue=task_queue(),
         clusters_file=clusters_file(),
-        temporal=_temporal(),
-        deployment=_deployment(deployment or os.environ.get("MEMBERFLOW_DEPLOYMENT", "")),
-        metrics=_metrics(metrics or os.environ.get("MEMBERFLOW_METRICS", "")),
+        temporal=_connect_options(),
+        deployment=_parse_deployment(deployment or os.environ.get("MEMBERFLOW_DEPLOYMENT", "")),
+        metrics=_parse_metrics_address(metrics or os.environ.get("MEMBERFLOW_METRICS", "")),
     )
 
 
 def task_queue() -> str:
-    """The queue of the workflows."""
+    """Return the workflow task queue."""
     return os.environ.get("MEMBERFLOW_TASK_QUEUE") or TASK_QUEUE
 
 
 def build_id() -> str:
-    """The version of this program, or the value of MEMBERFLOW_BUILD_ID for a custom build."""
+    """Return MEMBERFLOW_BUILD_ID, which identifies a custom build, or else memberflow's version."""
     return os.environ.get("MEMBERFLOW_BUILD_ID") or version("memberflow")
 
 
-def _deployment(name: str) -> Deployment | None:
+def _parse_deployment(name: str) -> Deployment | None:
     if not name:
         return None
     if len(name) > 255 or "." in name or name.startswith("__"):
         raise InvalidConfiguration(
-            f"{name!r} is not a name for a worker deployment: use 255 characters at most, no '.', and no leading '__' "
+            f"invalid worker deployment name {name!r}: use at most 255 characters, no '.', and no leading '__' "
             "(--deployment or MEMBERFLOW_DEPLOYMENT)"
         )
     return Deployment(name, build_id())
 
 
-def _metrics(address: str) -> tuple[str, int] | None:
+def _parse_metrics_address(address: str) -> tuple[str, int] | None:
     if not address:
         return None
     try:
@@ -112,7 +112,7 @@ def _metrics(address: str) -> tuple[str, int] | None:
         host = port = None
     if not host or port is None or parts.netloc != address:
         raise InvalidConfiguration(
-            f"{address!r} is not an address for the metrics: write HOST:PORT, as in 0.0.0.0:9464 "
+            f"invalid metrics address {address!r}: use HOST:PORT, such as 0.0.0.0:9464 "
             "(--metrics or MEMBERFLOW_METRICS)"
         )
     return host, port
@@ -120,16 +120,17 @@ def _metrics(address: str) -> tuple[str, int] | None:
 
 def quiet_runtime(metrics: PrometheusConfig | None = None) -> Runtime:
     """
-    A Temporal runtime whose core logs through `logging`. By default it logs to stdout, which belongs to answers.
+    Create a Temporal runtime whose core logs through `logging` instead of stdout, which is reserved for output.
 
-    `metrics`: where it shows its metrics. None: it keeps none.
+    `metrics` configures the Prometheus exporter. Without it, the runtime records no metrics.
     """
     from temporalio.runtime import LogForwardingConfig, LoggingConfig, Runtime, TelemetryConfig, TelemetryFilter
 
     core = logging.getLogger("temporal.core")
-    core.addHandler(logging.NullHandler())  # only workers have a log: Python prints warnings that no handler takes
+    # Only workers configure logging. In other processes, Python would print every warning that has no handler.
+    core.addHandler(logging.NullHandler())
     forwarding = LogForwardingConfig(logger=core)
-    # At each connection through a Unix socket, the core warns that it looks up no address.
+    # On every connection through a Unix socket, the core warns that it is skipping DNS resolution.
     levels = f"{TelemetryFilter(core_level='WARN', other_level='ERROR').formatted()},temporal_sdk_bridge::client=ERROR"
     logs = LoggingConfig(filter=levels, forwarding=forwarding)
     return Runtime(telemetry=TelemetryConfig(logging=logs, metrics=metrics, attach_service_name=False))
@@ -137,104 +138,118 @@ def quiet_runtime(metrics: PrometheusConfig | None = None) -> Runtime:
 
 def clusters_file() -> Path:
     """
-    The clusters file of a worker on this machine. It may be missing: `memberflow setup` creates it there.
+    Return the path of the clusters file. If none exists, return the path at which `memberflow setup` creates it.
 
-    Raises InvalidConfiguration where another user has put one into the current folder. It could have any file of ours
-    sent to a server, as a password.
+    Raises InvalidConfiguration if the file is in the current directory and belongs to another user. Such a file could
+    name any of our files as `password_file` and have it sent to a server.
     """
     if path := os.environ.get("MEMBERFLOW_CLUSTERS"):
         return Path(path)
-    places = clusters_files()
-    found = next((path for path in places if path.exists()), places[-1 if os.geteuid() == 0 else -2])
-    if found == places[0] and found.exists() and found.stat().st_uid not in (0, os.geteuid()):
-        why = "belongs to another user. If you trust it, name it in MEMBERFLOW_CLUSTERS"
-        raise InvalidConfiguration(f"{found.absolute()} {why}")
-    return found
+    candidates = clusters_files()
+    selected = next((path for path in candidates if path.exists()), candidates[-1 if os.geteuid() == 0 else -2])
+    if selected == candidates[0] and selected.exists() and selected.stat().st_uid not in (0, os.geteuid()):
+        raise InvalidConfiguration(
+            f"{selected.absolute()} belongs to another user; if you trust it, set MEMBERFLOW_CLUSTERS to its path"
+        )
+    return selected
 
 
 def clusters_files() -> tuple[Path, ...]:
-    """The places of the clusters file where no variable names it. The first file counts."""
-    here = Path("clusters.toml")
+    """Return the paths searched for the clusters file when MEMBERFLOW_CLUSTERS is unset, in order of precedence."""
+    in_cwd = Path("clusters.toml")
     try:
-        return here, _folder("XDG_CONFIG_HOME", "~/.config") / "memberflow" / "clusters.toml", _OF_THE_MACHINE
-    except InvalidConfiguration:  # a user without a home, as in a container
-        return here, _OF_THE_MACHINE
+        return (
+            in_cwd,
+            _directory_from_env("XDG_CONFIG_HOME", "~/.config") / "memberflow" / "clusters.toml",
+            _SYSTEM_CLUSTERS_FILE,
+        )
+    except InvalidConfiguration:  # the user has no home directory, as is common in containers
+        return in_cwd, _SYSTEM_CLUSTERS_FILE
 
 
 def is_temporal_configured() -> bool:
-    """Whether TEMPORAL_ADDRESS or a profile has an address. Raises InvalidConfiguration for an unreadable profile."""
+    """Return whether TEMPORAL_ADDRESS or a profile sets an address. Raises InvalidConfiguration for a bad profile."""
     if os.environ.get("TEMPORAL_ADDRESS"):
         return True
     if not {"TEMPORAL_CONFIG_FILE", "TEMPORAL_PROFILE"} & os.environ.keys():
-        # The SDK takes long to load. So it is asked only where there may be a profile, on Linux or on macOS.
-        folders = (_folder("XDG_CONFIG_HOME", "~/.config"), _folder("HOME", "~") / "Library" / "Application Support")
-        if not any((folder / "temporalio" / "temporal.toml").exists() for folder in folders):
+        # The SDK is slow to import, so load it only if a profile exists in the default location on Linux or macOS.
+        directories = (
+            _directory_from_env("XDG_CONFIG_HOME", "~/.config"),
+            _directory_from_env("HOME", "~") / "Library" / "Application Support",
+        )
+        if not any((directory / "temporalio" / "temporal.toml").exists() for directory in directories):
             return False
-    return "target_host" in _temporal_options()
+    return "target_host" in _load_sdk_options()
 
 
-def _temporal() -> dict[str, Any]:
-    named = os.environ.get("MEMBERFLOW_PLUGINS", "").split(",")
-    plugins = {"plugins": [_plugin(entry) for entry in named if entry.strip()]}
+def _connect_options() -> dict[str, Any]:
+    entries = os.environ.get("MEMBERFLOW_PLUGINS", "").split(",")
+    plugins = {"plugins": [_load_plugin(entry) for entry in entries if entry.strip()]}
     address = os.environ.get("TEMPORAL_ADDRESS", "")
     if address.startswith("unix:"):
         return {"target_host": address, "namespace": "default", **plugins}
-    return {"namespace": "default", **_temporal_options(), **plugins}
+    return {"namespace": "default", **_load_sdk_options(), **plugins}
 
 
-def _temporal_options() -> dict[str, Any]:
-    """The options for the SDK's connect, from its own variables and profiles."""
+def _load_sdk_options() -> dict[str, Any]:
+    """Return the options for `Client.connect` from Temporal's standard variables and profiles."""
     from temporalio.envconfig import ClientConfig
 
     # The SDK silently ignores a missing configuration file.
-    named = os.environ.get("TEMPORAL_CONFIG_FILE")
-    if named and not Path(named).is_file():
-        raise InvalidConfiguration(f"TEMPORAL_CONFIG_FILE: no such file: {named}")
+    config_file = os.environ.get("TEMPORAL_CONFIG_FILE")
+    if config_file and not Path(config_file).is_file():
+        raise InvalidConfiguration(f"TEMPORAL_CONFIG_FILE is set to {config_file}, but there is no such file")
     try:
-        # CI systems set a secret that does not exist to an empty text. The SDK would take that for a key.
-        told = {name: value for name, value in os.environ.items() if value}
-        options = dict(ClientConfig.load_client_connect_config(override_env_vars=told))
-    except Exception as error:  # noqa: BLE001  (the SDK raises RuntimeError and others, by what is wrong)
-        # The lines after the first quote the file, and a key may be in it.
-        why = f"{str(error).splitlines()[0]} (the line is not shown: it may hold a key)"
-        raise InvalidConfiguration(f"Temporal's configuration (TEMPORAL_* or its TOML file): {why}") from None
+        # CI systems expand an undefined secret to an empty string, which the SDK would treat as an API key.
+        non_empty_env = {name: value for name, value in os.environ.items() if value}
+        options = dict(ClientConfig.load_client_connect_config(override_env_vars=non_empty_env))
+    except Exception as error:  # noqa: BLE001  (the SDK raises RuntimeError and various other types)
+        # The rest of the SDK's message quotes the file, which may contain an API key.
+        cause = f"{str(error).splitlines()[0]} (the line is not shown because it may contain a key)"
+        raise InvalidConfiguration(f"invalid Temporal configuration (TEMPORAL_* or its TOML file): {cause}") from None
     address = str(options.get("target_host", "temporal:7233"))
     if not re.fullmatch(r"[^/]+:\d+", address):
-        raise InvalidConfiguration(f"TEMPORAL_ADDRESS: write host:port, as in temporal.example:7233, not {address!r}")
+        raise InvalidConfiguration(
+            f"invalid TEMPORAL_ADDRESS {address!r}: use HOST:PORT, such as temporal.example:7233"
+        )
     return options
 
 
-def _plugin(entry: str) -> Plugin:
-    """The plugin that is written as `package.module:object`."""
+def _load_plugin(entry: str) -> Plugin:
+    """Import the plugin that `entry` names, in the form `package.module:object`."""
     from temporalio.client import Plugin
 
     try:
         plugin = resolve_name(entry.strip())
     except Exception as error:
         raise InvalidConfiguration(
-            f"MEMBERFLOW_PLUGINS: {entry!r} cannot be loaded: {type(error).__name__}: {error} (write "
-            "package.module:object, and install the package beside memberflow or add its folder to PYTHONPATH)"
+            f"cannot load {entry!r} from MEMBERFLOW_PLUGINS ({type(error).__name__}: {error}); use the form "
+            "package.module:object, and install the package alongside memberflow or add its directory to PYTHONPATH"
         ) from error
     if not isinstance(plugin, Plugin):
         raise InvalidConfiguration(
-            f"MEMBERFLOW_PLUGINS: {entry!r} is not a plugin of Temporal: name an object of the class "
+            f"{entry!r} in MEMBERFLOW_PLUGINS is not a Temporal plugin: it must be an instance of "
             "temporalio.plugin.SimplePlugin"
         )
     return plugin
 
 
 def cache_dir() -> Path:
-    """The folder of downloaded and built binaries. Raises InvalidConfiguration for a user without a home."""
-    named = os.environ.get("MEMBERFLOW_CACHE")
-    return _folder("MEMBERFLOW_CACHE", named) if named else _folder("XDG_CACHE_HOME", "~/.cache") / "memberflow"
+    """Return the directory for downloaded and built binaries. Raises InvalidConfiguration if the user has no home."""
+    override = os.environ.get("MEMBERFLOW_CACHE")
+    return (
+        _directory_from_env("MEMBERFLOW_CACHE", override)
+        if override
+        else _directory_from_env("XDG_CACHE_HOME", "~/.cache") / "memberflow"
+    )
 
 
 def state_dir() -> Path:
-    """The folder in which `memberflow up` keeps its data. Raises InvalidConfiguration for a user without a home."""
-    return _folder("XDG_STATE_HOME", "~/.local/state") / "memberflow"
+    """Return the data directory of `memberflow up`. Raises InvalidConfiguration if the user has no home."""
+    return _directory_from_env("XDG_STATE_HOME", "~/.local/state") / "memberflow"
 
 
-def _folder(variable: str, default: str) -> Path:
+def _directory_from_env(variable: str, default: str) -> Path:
     try:
         return Path(os.environ.get(variable) or default).expanduser().absolute()
     except RuntimeError:

@@ -1,4 +1,4 @@
-"""Calls that run beside others, in threads that do not keep the process from ending."""
+"""Background calls in daemon threads, which do not prevent the process from exiting."""
 
 from __future__ import annotations
 
@@ -11,17 +11,17 @@ from typing import TypeVar
 T = TypeVar("T")
 
 
-def in_background(call: Callable[[], T], name: str) -> Future[T]:
-    """Runs `call` in a daemon thread of this name."""
+def in_background(function: Callable[[], T], name: str) -> Future[T]:
+    """Run `function` in a daemon thread with the given name, and return a future for its result."""
 
     def run(future: Future[T]) -> None:
         try:
-            future.set_result(call())
-        except BaseException as error:  # noqa: BLE001  (the future's reader gets it)
+            future.set_result(function())
+        except BaseException as error:  # noqa: BLE001  (re-raised by `future.result()`)
             future.set_exception(error)
-            del future  # the error leads to this frame: in a cycle with it, an open socket would stay open
+            del future  # the traceback references this frame, and the cycle would keep a socket open
 
     future: Future[T] = Future()
-    # The trace of an activity goes on in its threads.
+    # Copying the context propagates the activity's trace to the thread.
     Thread(target=contextvars.copy_context().run, args=(run, future), daemon=True, name=name).start()
     return future

@@ -1,4 +1,4 @@
-"""Fixtures, and the order of the files."""
+"""Shared fixtures and test ordering."""
 
 from __future__ import annotations
 
@@ -12,45 +12,44 @@ from docker import DockerClient
 from memberflow.local.binary import find_etcd
 from memberflow.settings import cache_dir, quiet_runtime
 from support.harness.containers import Containers
+from support.harness.core import Harness, eventually
 from support.harness.dev_server import DevServer
 from support.harness.docker_engine import docker_engine
-from support.harness.lab import Lab, eventually
 from support.harness.secure_worker import secure_worker
 from support.harness.worker_process import WorkerProcess
 
-# What starts the tests may ignore these, as nohup does, and shells for their background. The commands under test must
-# hear them.
+# The parent process may ignore these signals, as nohup does and as shells do for background jobs. The commands under
+# test inherit that setting, and they must receive the signals.
 signal.signal(signal.SIGINT, signal.default_int_handler)
 signal.signal(signal.SIGHUP, signal.SIG_DFL)
 
 
-# The folders, those whose files take longest first: a long file that starts last keeps one process busy, and the
-# others idle.
-LONGEST_FIRST = ("promises", "sweep", "cluster", "deploy", "docker", "commands", "contract", "temporal", "etcd", "unit")
+# Test directories, slowest first. A slow file that starts last keeps one process busy while the others are idle.
+LONGEST_FIRST = ("guarantees", "sweep", "cluster", "deploy", "docker", "cli", "contract", "temporal", "etcd", "unit")
 
 
 def pytest_collection_modifyitems(items):
-    """The longest files first: by folder, and in it by the number of tests."""
+    """Run the slowest files first: sort by directory, then by the number of tests in the file."""
     sizes = Counter(item.path for item in items)
 
-    def place(item):
-        folder = item.path.parent.name
-        return (LONGEST_FIRST.index(folder) if folder in LONGEST_FIRST else 1, -sizes[item.path], item.path)
+    def sort_key(item):
+        directory = item.path.parent.name
+        return (LONGEST_FIRST.index(directory) if directory in LONGEST_FIRST else 1, -sizes[item.path], item.path)
 
-    items.sort(key=place)
+    items.sort(key=sort_key)
 
 
 @pytest.fixture(scope="session")
 def etcd_binary():
-    """The etcd that all tests run."""
+    """Return the path of the etcd binary that the tests use."""
     return find_etcd(cache_dir(), print)
 
 
 @pytest.fixture(scope="session")
 async def server(tmp_path_factory):
-    """A Temporal dev server."""
-    may_pause = ("--dynamic-config-value", "frontend.WorkflowPauseEnabled=true")
-    server = DevServer(tmp_path_factory.mktemp("temporal"), persistent=True, extra_args=may_pause)
+    """Run a Temporal dev server."""
+    enable_pause = ("--dynamic-config-value", "frontend.WorkflowPauseEnabled=true")
+    server = DevServer(tmp_path_factory.mktemp("temporal"), persistent=True, extra_args=enable_pause)
     await server.start(quiet_runtime())
     yield server
     await server.stop()
@@ -58,65 +57,65 @@ async def server(tmp_path_factory):
 
 @pytest.fixture(scope="session")
 def temporal(server):
-    """A client of the dev server."""
+    """Return a client for the dev server."""
     return server.client
 
 
 @pytest.fixture(scope="session")
-def shared_lab(tmp_path_factory, etcd_binary, server):
-    """Clusters and a worker process; tests take it as `lab`."""
-    lab = Lab(tmp_path_factory.mktemp("lab"), etcd_binary, server)
-    lab.write_clusters_file()
-    lab.worker = WorkerProcess(lab.folder, server.address, lab.clusters_file)
-    lab.worker.start()
-    # A command says at once when nobody polls; a worker takes its time to start on a busy machine.
-    eventually(lambda: "worker runs" in lab.worker.log_text(), "the worker")
-    yield lab
-    lab.close()
+def shared_harness(tmp_path_factory, etcd_binary, server):
+    """Run the session-wide harness and its worker. Tests use it through the `harness` fixture."""
+    harness = Harness(tmp_path_factory.mktemp("harness"), etcd_binary, server)
+    harness.write_clusters_file()
+    harness.worker = WorkerProcess(harness.folder, server.address, harness.clusters_file)
+    harness.worker.start()
+    # Commands fail fast when no worker is polling, and a worker can be slow to start on a busy machine.
+    eventually(lambda: "worker started" in harness.worker.log_text(), "the worker")
+    yield harness
+    harness.close()
 
 
 @pytest.fixture
-def lab(shared_lab):
-    """The laboratory; whatever clusters a test took are healed or stopped after it."""
-    yield shared_lab
-    shared_lab.clean_up()
+def harness(shared_harness):
+    """Yield the shared harness. After the test, its clusters are reset or stopped."""
+    yield shared_harness
+    shared_harness.clean_up()
 
 
 @pytest.fixture(scope="module")
-async def secure_parts(temporal, etcd_binary, tmp_path_factory):
-    """A cluster with TLS and auth, its worker, and an attacker."""
-    async with secure_worker(temporal, etcd_binary, tmp_path_factory.mktemp("secure")) as made:
-        yield made
+async def secure_deployment(temporal, etcd_binary, tmp_path_factory):
+    """Run a cluster with TLS and auth, its worker, and an attacker's worker."""
+    async with secure_worker(temporal, etcd_binary, tmp_path_factory.mktemp("secure")) as deployment:
+        yield deployment
 
 
 @pytest.fixture
-def secure(secure_parts):
-    """The same, with an empty table of limits."""
-    secure_parts.others = ""
-    secure_parts.allow()
-    return secure_parts
+def secure(secure_deployment):
+    """Return the secure deployment, with an empty `allow` table."""
+    secure_deployment.others = ""
+    secure_deployment.allow()
+    return secure_deployment
 
 
 @pytest.fixture(scope="session")
 def engine_address():
-    """Where a Docker engine listens."""
+    """Yield the address of a Docker engine."""
     with docker_engine() as address:
         yield address
 
 
 @pytest.fixture(scope="module")
 def memberflow_image():
-    """The image of the worker in `containers`. Empty: this checkout will do."""
+    """Return the worker image for `containers`, or "" to run the worker from this checkout."""
     return ""
 
 
 @pytest.fixture(scope="module")
 def containers(engine_address, memberflow_image, etcd_binary, tmp_path_factory):
-    """A cluster, Temporal and a worker in containers."""
+    """Run a cluster, Temporal and a worker in containers."""
     with closing(DockerClient(engine_address)) as engine:
-        made = Containers(engine, etcd_binary, memberflow_image)
+        deployment = Containers(engine, etcd_binary, memberflow_image)
         try:
-            made.start(tmp_path_factory.mktemp("containers") / "clusters.toml")
-            yield made
+            deployment.start(tmp_path_factory.mktemp("containers") / "clusters.toml")
+            yield deployment
         finally:
-            made.remove()
+            deployment.remove()

@@ -1,1 +1,1 @@
-"""The workflows: they decide the next step of a change. Temporal replays this code, so it is deterministic."""
+"""Temporal workflows, which sequence the steps of a change. Temporal replays this code, so it must be deterministic."""

@@ -1,4 +1,4 @@
-"""The limits of each kind of activity."""
+"""Timeouts and retry policies for each kind of activity."""
 
 from __future__ import annotations
 
@@ -11,37 +11,41 @@ from memberflow.messages.lock import MUTATION_DEADLINE
 from memberflow.messages.queues import URGENT
 
 _FOREVER = timedelta(days=3650)
-_PATIENT = RetryPolicy(
+_RETRY_FOREVER = RetryPolicy(
     initial_interval=timedelta(milliseconds=100), backoff_coefficient=1.4, maximum_interval=timedelta(seconds=5)
 )
 
-# A look has a deadline per endpoint and call. These add up to less. A worker that dies in it is noticed sooner.
+#: A status check is read-only, so Temporal retries it. Its requests have their own deadlines, which add up to less than
+#: this timeout. The heartbeat detects a dead worker sooner.
 STATUS_CHECK = workflow.ActivityConfig(
-    start_to_close_timeout=timedelta(seconds=20), heartbeat_timeout=timedelta(seconds=5), retry_policy=_PATIENT
+    start_to_close_timeout=timedelta(seconds=20), heartbeat_timeout=timedelta(seconds=5), retry_policy=_RETRY_FOREVER
 )
-# A wait lasts as long as its change allows. Its worker's death is noticed by its heartbeat.
+#: A status check that only confirms what a mutation has already observed. The change continues if it fails.
+OPTIONAL_STATUS_CHECK = workflow.ActivityConfig(**STATUS_CHECK, schedule_to_close_timeout=timedelta(seconds=10))
+#: A polling activity, which runs for as long as its change allows.
 WAIT = workflow.ActivityConfig(
-    start_to_close_timeout=_FOREVER, heartbeat_timeout=timedelta(seconds=10), retry_policy=_PATIENT
+    start_to_close_timeout=_FOREVER, heartbeat_timeout=timedelta(seconds=10), retry_policy=_RETRY_FOREVER
 )
-# One attempt: the only retry of an act is another round of `settle`. A look follows the call.
+#: A mutation has a single attempt, because only `reconcile` may retry it. The timeout includes the status check that
+#: follows the request.
 MUTATION = workflow.ActivityConfig(
     start_to_close_timeout=timedelta(seconds=MUTATION_DEADLINE + 20),
     heartbeat_timeout=timedelta(seconds=10),
     retry_policy=RetryPolicy(maximum_attempts=1),
     priority=Priority(priority_key=URGENT),
 )
-# The wait for another workflow to close. It only asks Temporal, so its cancel has not to be waited for.
-WATCH = workflow.ActivityConfig(
+#: A wait for another workflow to close. It only talks to Temporal, so its cancellation need not be awaited.
+WAIT_FOR_WORKFLOW = workflow.ActivityConfig(
     start_to_close_timeout=_FOREVER,
     heartbeat_timeout=timedelta(seconds=30),
-    retry_policy=_PATIENT,
+    retry_policy=_RETRY_FOREVER,
     cancellation_type=workflow.ActivityCancellationType.TRY_CANCEL,
 )
-# Short questions to Temporal and to the clusters file.
+#: A read of the clusters file.
 CONFIG_READ = workflow.ActivityConfig(
-    start_to_close_timeout=timedelta(minutes=1), heartbeat_timeout=timedelta(seconds=10), retry_policy=_PATIENT
+    start_to_close_timeout=timedelta(minutes=1), heartbeat_timeout=timedelta(seconds=10), retry_policy=_RETRY_FOREVER
 )
-# A look for a person who waits for the answer: no worker at the site, or no cluster, is an answer too.
+#: A status check for an interactive command. It fails fast if there is no worker or the cluster is unreachable.
 INSPECTION = workflow.ActivityConfig(
     start_to_close_timeout=timedelta(seconds=10),
     schedule_to_close_timeout=timedelta(seconds=12),
@@ -49,8 +53,8 @@ INSPECTION = workflow.ActivityConfig(
     heartbeat_timeout=timedelta(seconds=5),
     retry_policy=RetryPolicy(maximum_attempts=2),
 )
-# The same for a dry run: it may take a second look, three seconds later.
-PLAN = workflow.ActivityConfig(
+#: Like INSPECTION, with time for the preflight to repeat its status check three seconds later.
+DRY_RUN = workflow.ActivityConfig(
     **{
         **INSPECTION,
         "start_to_close_timeout": timedelta(seconds=16),

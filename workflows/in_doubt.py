@@ -1,4 +1,4 @@
-"""Calls of a change without an answer: their effect may still come."""
+"""Tracks in-doubt requests: those that got no definite response, and may still take effect."""
 
 from __future__ import annotations
 
@@ -9,81 +9,103 @@ from datetime import timedelta
 from temporalio import workflow
 
 from activities.in_doubt import InDoubtActivities
+from memberflow.membership.codes import Code
 from memberflow.membership.in_doubt import Recipient, all_voters_as_recipients, possible_recipients
 from memberflow.membership.model import ClusterStatus
+from memberflow.membership.reason import Reason
 from memberflow.membership.steps import ADD, Step
 from memberflow.messages.activity_io import InDoubtInput, MutationResult
 from workflows.activity_options import WAIT
 from workflows.base import ClusterWorkflow
-from workflows.run_activity import Stop
+from workflows.run_activity import Abort
+
+_WAIT = Reason("waiting until an in-doubt request can no longer take effect", code=Code.REQUEST_IN_DOUBT)
 
 
 class InDoubtRequests:
     """
-    The calls of this change whose effect may still come, and the members that may have them.
+    The in-doubt requests of one change, and the members that may be holding them.
 
-    The next step need not wait for them, since etcd refuses the same call the second time. A rollback waits until those
-    members have answered.
+    Moving forward need not wait for them, because etcd rejects a duplicate of a request. Rolling back, failing and
+    releasing the lock must wait until those members respond again or are gone.
     """
 
-    def __init__(self) -> None:
-        #: The number of these calls, by the name of their step.
-        self.acts: Counter[str] = Counter()
-        #: Members and client URLs that are not asked for anything: their removal may be under way.
+    def __init__(self, change: ClusterWorkflow) -> None:
+        self._change = change
+        #: The number of in-doubt requests, by step name.
+        self.requests: Counter[str] = Counter()
+        #: Member IDs and client URLs that must not be contacted, because their removal may be in progress.
         self.avoid: tuple[str, ...] = ()
-        self._holders: dict[str, Recipient] = {}
-        #: etcd has answered an add, and no look has shown its member yet.
-        self.is_added = False
+        #: Whether etcd has acknowledged an add whose member no status check has shown yet.
+        self.add_acknowledged = False
+        #: Whether the requests from before a workflow reset have been accounted for.
+        self.covers_reset = False
+        self._recipients: dict[str, Recipient] = {}
 
-    def note(self, step: Step, report: MutationResult, before: ClusterStatus, member_id: str) -> None:
-        """Notes the report of an act. `before`: the look before it. `member_id`: the member that the step is about."""
-        if report.applied == "yes" and not report.response_lost:
-            self.is_added = self.is_added or step is ADD
+    def record(self, step: Step, result: MutationResult, status_before: ClusterStatus, member_id: str | None) -> None:
+        """Record the result of a mutation that applies to `member_id`."""
+        if not result.is_ambiguous:
+            self.add_acknowledged |= step is ADD and result.applied == "yes"
             return
-        if report.applied == "no" or step.late_effect_is_harmless:
+        if step.late_effect_is_harmless:
             return
-        leaving = member_id if step.removes else ""
-        self.acts[step.name] += 1
-        self._holders |= {holder.id: holder for holder in possible_recipients(before, report.sent_to, leaving)}
-        self.avoid += (leaving, *before.endpoints_of(leaving)) if leaving else ()
+        removed_id = member_id if step.removes and member_id else ""
+        self.requests[step.name] += 1
+        self._add_recipients(possible_recipients(status_before, result.sent_to, removed_id))
+        if removed_id:
+            self.avoid += (removed_id, *status_before.endpoints_of(removed_id))
 
-    def took_effect(self, step: Step) -> None:
-        """Notes that a look has shown the step's effect. Another add may still come once the member is removed."""
+    def resolve(self, step: Step) -> None:
+        """
+        Record that a status check has shown the effect of `step`.
+
+        This accounts for only one add: any other add could still take effect once the member has been removed.
+        """
         if step is not ADD:
-            del self.acts[step.name]
-            self.avoid = () if step.removes else self.avoid  # the next member may have its URLs
-        elif self.is_added:
-            self.is_added = False
+            del self.requests[step.name]
+            if step.removes:
+                self.avoid = ()  # the next member may reuse the URLs
+        elif self.add_acknowledged:
+            self.add_acknowledged = False
         else:
-            self.acts -= Counter({step.name: 1})
-        self._holders = self._holders if self.acts else {}
+            self.requests -= Counter({step.name: 1})
+        if not self.requests:
+            self._recipients = {}
 
-    def suspect(self, status: ClusterStatus) -> None:
-        """Notes, after a reset, that the run before may have sent a call that this run does not know."""
-        self.acts["call of the run before the reset"] += 1
-        self._holders |= {holder.id: holder for holder in all_voters_as_recipients(status)}
+    def assume_unknown_request(self, status: ClusterStatus) -> None:
+        """Assume that any voter may hold a request that was sent before a workflow reset."""
+        self.covers_reset = True
+        self.requests["pre-reset"] += 1
+        self._add_recipients(all_voters_as_recipients(status))
 
-    async def cleared(self, change: ClusterWorkflow, look: ClusterStatus, seconds: float) -> bool:
-        """Waits until no call can take effect later. Returns False when that takes more than so many seconds."""
-        if not self.acts:
+    async def wait_until_resolved(self, seconds: float) -> bool:
+        """Wait until no request can take effect any more. Return False if that takes longer than `seconds`."""
+        if not self.requests:
             return True
-        why = "the members that were sent a call to be heard: its effect may still come"
-        left, member = tuple(self._holders.values()), change.subject
-        order = InDoubtInput(change.cluster, look.cluster_id, left, seconds, member, self.avoid, look.voter_urls)
-        limits: workflow.ActivityConfig = {**WAIT, "schedule_to_close_timeout": timedelta(seconds=seconds + 30)}
-        with suppress(Stop):  # no worker was there
-            left = await change.run(InDoubtActivities.wait_for_in_doubt_requests, order, limits, why)
-        self._holders = {holder.id: holder for holder in left}
-        if not left:
-            self.acts.clear()
+        change, remaining = self._change, tuple(self._recipients.values())
+        wait_input = InDoubtInput(
+            change.cluster, change.cluster_id, remaining, seconds, change.member, self.avoid, change.voter_urls
+        )
+        options: workflow.ActivityConfig = {**WAIT, "schedule_to_close_timeout": timedelta(seconds=seconds + 30)}
+        summary = f"Wait until the in-doubt {self._step_names} request can no longer take effect"
+        with suppress(Abort):  # no worker was available
+            activity = InDoubtActivities.wait_for_in_doubt_requests
+            remaining = await change.run_activity(activity, wait_input, options, summary, _WAIT)
+        self._recipients = {recipient.id: recipient for recipient in remaining}
+        if not remaining:
+            self.requests.clear()
             self.avoid = ()
-        return not left
+        return not remaining
+
+    def describe(self) -> str:
+        """Name the in-doubt requests and the members that may be holding them."""
+        members = ", ".join(recipient.label for recipient in self._recipients.values())
+        request = f"the {self._step_names} request"
+        return f"{request} may still take effect: {members} may have received it and is unresponsive"
 
     @property
-    def why(self) -> str:
-        """The calls in doubt and the members that may have them, for a person. Empty: there are none."""
-        if not self.acts:
-            return ""
-        who = ", ".join(holder.label for holder in self._holders.values())
-        what = " and ".join(sorted(self.acts))
-        return f"{who} may have been sent the {what} and is silent: its effect may still come"
+    def _step_names(self) -> str:
+        return " and ".join(sorted(self.requests))
+
+    def _add_recipients(self, recipients: tuple[Recipient, ...]) -> None:
+        self._recipients |= {recipient.id: recipient for recipient in recipients}

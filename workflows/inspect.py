@@ -1,4 +1,4 @@
-"""The questions of `plan`, `status` and `doctor`, answered by the workers that can reach the clusters."""
+"""Read-only workflows behind `--dry-run`, `status` and `doctor`. They run on workers that can reach the cluster."""
 
 from __future__ import annotations
 
@@ -13,6 +13,7 @@ from activities.credentials import CredentialChecks
 from activities.preflight import Preflights
 from activities.status_checks import StatusChecks
 from memberflow.membership.checks import Check, check_cluster, check_configured_endpoints, warnings
+from memberflow.membership.codes import Code
 from memberflow.membership.verdicts import Wait
 from memberflow.messages.activity_io import InspectInput, PreflightInput, PreflightResult
 from memberflow.messages.apply import ApplyPlan, ApplyRequest, CompareInput
@@ -20,103 +21,113 @@ from memberflow.messages.ids import describe_change
 from memberflow.messages.inspection import ClusterList, CredentialFindings, Inspection, Reachability
 from memberflow.messages.lock import LockState
 from memberflow.messages.requests import InspectRequest, Plan, PlanRequest
-from workflows.activity_options import CONFIG_READ, INSPECTION, PLAN
-from workflows.arguments import NOTHING, parse
-from workflows.run_activity import Stop, load_cluster_config, run
-
-
-async def _queue_of(cluster: str) -> str:
-    """The task queue of the workers that reach the cluster."""
-    return (await load_cluster_config(cluster)).task_queue
+from workflows.activity_options import CONFIG_READ, DRY_RUN, INSPECTION
+from workflows.arguments import NO_ARGUMENT, parse_argument
+from workflows.run_activity import Abort, load_cluster_config, run_activity
 
 
 @workflow.defn
 class PlanChange:
-    """The preflight of a change at this moment. It changes nothing."""
+    """Run the preflight checks of a change without starting it."""
 
     @workflow.run
-    async def run(self, question: RawValue = NOTHING) -> Plan:
-        plan = parse(PlanRequest, question)
-        request = plan.change
-        asked, what = PreflightInput(plan, request.workflow_id), f"look at {request.cluster}"
-        queue = await _queue_of(request.cluster)
-        found: PreflightResult = await run(Preflights.run_preflight, asked, PLAN, what, queue)
-        checks = (*found.checks, *_check_turn(request.cluster, found.lock))
-        return Plan(request.cluster, plan.operation, request.subject, checks)
-
-
-def _check_turn(cluster: str, lock: LockState) -> tuple[Check, ...]:
-    hint = f"`memberflow status {cluster}` shows why"
-    return (Check("lock", Wait(f"behind {describe_change(lock.holder)}", hint)),) if lock.holder else ()
+    async def run(self, argument: RawValue = NO_ARGUMENT) -> Plan:
+        plan_request = parse_argument(PlanRequest, argument)
+        request = plan_request.change
+        queue = await _task_queue_of(request.cluster)
+        preflight_input = PreflightInput(plan_request, request.workflow_id)
+        preflight: PreflightResult = await run_activity(
+            Preflights.run_preflight, preflight_input, DRY_RUN, "Run the preflight checks", queue
+        )
+        checks = (*preflight.checks, *_check_lock(request.cluster, preflight.lock))
+        return Plan(request.cluster, plan_request.operation, request.subject, checks)
 
 
 @workflow.defn
 class PlanApply:
-    """The changes that an apply would make, as things are at this moment. It changes nothing."""
+    """List the changes that an apply would make, without starting it."""
 
     @workflow.run
-    async def run(self, question: RawValue = NOTHING) -> ApplyPlan:
-        request = parse(ApplyRequest, question)
-        name = request.cluster
-        queue = await _queue_of(name)
-        found = await run(ApplyActivities.compare_members, CompareInput(request), PLAN, f"look at {name}", queue)
-        wait = [Check("now", Wait(found.waiting_for))] if found.waiting_for else []
-        return ApplyPlan(name, found.steps, (*found.checks, *wait))
+    async def run(self, argument: RawValue = NO_ARGUMENT) -> ApplyPlan:
+        request = parse_argument(ApplyRequest, argument)
+        queue = await _task_queue_of(request.cluster)
+        summary = "Compare the cluster with the member list"
+        diff = await run_activity(ApplyActivities.compare_members, CompareInput(request), DRY_RUN, summary, queue)
+        wait = [Check("readiness", diff.wait)] if diff.wait else []
+        return ApplyPlan(request.cluster, diff.steps, (*diff.checks, *wait))
 
 
 @workflow.defn
 class InspectCluster:
-    """One look at a cluster, and whose turn it is to change it."""
+    """Report the status of a cluster, and which change holds its lock."""
 
     @workflow.run
-    async def run(self, question: RawValue = NOTHING) -> Inspection:
-        name = parse(InspectRequest, question).cluster
-        queue = await _queue_of(name)
-        look = run(StatusChecks.inspect_cluster, InspectInput(name), INSPECTION, f"look at {name}", queue)
-        found, files = await asyncio.gather(look, _findings(name, queue))
-        return replace(found, warnings=(*files.warnings, *found.warnings))
+    async def run(self, argument: RawValue = NO_ARGUMENT) -> Inspection:
+        cluster = parse_argument(InspectRequest, argument).cluster
+        queue = await _task_queue_of(cluster)
+        inspection, credentials = await asyncio.gather(_inspect(cluster, queue), _check_credentials(cluster, queue))
+        return replace(inspection, warnings=(*credentials.warnings, *inspection.warnings))
 
 
 @workflow.defn
 class ListClusters:
-    """The clusters in the workers' file, and whether a worker reaches each."""
+    """List the clusters in the workers' clusters file, and whether a worker can reach each of them."""
 
     @workflow.run
     async def run(self) -> ClusterList:
-        asked = workflow.time()
+        started_at = workflow.time()
         try:
-            known = await run(StatusChecks.list_clusters, None, CONFIG_READ, "read the clusters file")
-        except Stop as stop:
-            return ClusterList(problem=stop.reason.message, asked=asked)
-        return ClusterList(tuple(await asyncio.gather(*(_reach(cluster) for cluster in known))), asked=asked)
+            clusters = await run_activity(StatusChecks.list_clusters, None, CONFIG_READ, "Read the clusters file")
+        except Abort as abort:
+            return ClusterList(problem=abort.reason.message, asked=started_at)
+        return ClusterList(tuple(await asyncio.gather(*map(_check_reachability, clusters))), asked=started_at)
 
 
-async def _reach(cluster: Reachability) -> Reachability:
-    if not cluster.task_queue:
-        return cluster
-    name, queue = cluster.cluster, cluster.task_queue
-    files = await _findings(name, queue)
-    told = (*cluster.warnings, *files.warnings)
-    cluster = replace(cluster, certificate_days=files.certificate_days, warnings=told)
+async def _task_queue_of(cluster: str) -> str:
+    return (await load_cluster_config(cluster)).task_queue
+
+
+def _check_lock(cluster: str, lock: LockState) -> tuple[Check, ...]:
+    if not lock.holder:
+        return ()
+    hint = f"`memberflow status {cluster}` shows its progress"
+    return (Check("lock", Wait(f"queued behind {describe_change(lock.holder)}", hint, code=Code.QUEUED)),)
+
+
+async def _inspect(cluster: str, queue: str) -> Inspection:
+    summary = f"Check the status of {cluster}"
+    return await run_activity(StatusChecks.inspect_cluster, InspectInput(cluster), INSPECTION, summary, queue)
+
+
+async def _check_credentials(cluster: str, queue: str) -> CredentialFindings:
+    summary = f"Check the credentials for {cluster}"
     try:
-        status = (
-            await run(StatusChecks.inspect_cluster, InspectInput(name), INSPECTION, f"look at {name}", queue)
-        ).status
-        refusal = await run(StatusChecks.check_access, InspectInput(name), INSPECTION, f"may {name} be changed?", queue)
-    except Stop as stop:
-        return replace(cluster, problem=stop.reason)
+        return await run_activity(CredentialChecks.check_credentials, cluster, INSPECTION, summary, queue)
+    except Abort:
+        return CredentialFindings()  # the status check fails for the same reason, and reports it
+
+
+async def _check_reachability(entry: Reachability) -> Reachability:
+    if not entry.task_queue:
+        return entry
+    cluster, queue = entry.cluster, entry.task_queue
+    credentials = await _check_credentials(cluster, queue)
+    entry = replace(
+        entry, certificate_days=credentials.certificate_days, warnings=(*entry.warnings, *credentials.warnings)
+    )
+    try:
+        status = (await _inspect(cluster, queue)).status
+        summary = f"Check the permission to change {cluster}"
+        refusal = await run_activity(StatusChecks.check_access, InspectInput(cluster), INSPECTION, summary, queue)
+    except Abort as abort:
+        return replace(entry, problem=abort.reason)
     if refusal:
-        return replace(cluster, problem=refusal)
-    told = (*told, *warnings((*check_cluster(status), *check_configured_endpoints(status, cluster.endpoints))))
-    found = replace(cluster, members=len(status.members), leader=status.leader, cluster_id=status.cluster_id)
-    return replace(found, warnings=told)
-
-
-async def _findings(cluster: str, queue: str) -> CredentialFindings:
-    """The findings of the worker at the cluster's site about its own files. Empty where it does not answer."""
-    try:
-        return await run(
-            CredentialChecks.check_credentials, cluster, INSPECTION, f"check the certificates of {cluster}", queue
-        )
-    except Stop:
-        return CredentialFindings()  # the look fails for the same reason, and says so
+        return replace(entry, problem=refusal)
+    cluster_warnings = warnings((*check_cluster(status), *check_configured_endpoints(status, entry.endpoints)))
+    return replace(
+        entry,
+        members=len(status.members),
+        leader=status.leader,
+        cluster_id=status.cluster_id,
+        warnings=(*entry.warnings, *cluster_warnings),
+    )

@@ -1,8 +1,8 @@
 """
-The turn: one change of a cluster at a time.
+The cluster lock, which allows one change per cluster at a time.
 
-It is a child workflow of the change that has it, under the cluster's name, and Temporal runs one workflow per ID.
-However the change ends, Temporal cancels its turn.
+The lock is a child workflow of the change that holds it. Its ID is derived from the cluster's name, and Temporal runs
+at most one workflow per ID. However the change ends, Temporal then cancels the child, which releases the lock.
 """
 
 from __future__ import annotations
@@ -16,99 +16,105 @@ from temporalio.common import Priority
 from temporalio.exceptions import ApplicationError, FailureError, WorkflowAlreadyStartedError
 
 from activities.lock import LockActivities
+from memberflow.membership.codes import Code
 from memberflow.membership.failures import Failure
+from memberflow.membership.reason import Reason
 from memberflow.messages.ids import lock_id
 from memberflow.messages.lock import MUTATION_DEADLINE, ChangeRun, LockWaiter
 from memberflow.messages.queues import URGENT, fairness_key
-from workflows.activity_options import WATCH
+from workflows.activity_options import WAIT_FOR_WORKFLOW
 from workflows.base import ClusterWorkflow
-from workflows.run_activity import cancels, uninterruptible
+from workflows.run_activity import cancellation_count, uninterruptible
+
+_QUEUED = Reason("waiting for the cluster lock", code=Code.QUEUED)
 
 
 @workflow.defn
 class ClusterLock:
-    """Open while a change has the turn of its cluster."""
+    """Runs for as long as a change holds the cluster lock, plus a grace period if that change did not end normally."""
 
     def __init__(self) -> None:
-        #: The run of the change that gave the turn back. None: no run has.
-        self._left_by: ChangeRun | None = None
+        self._released_by: ChangeRun | None = None
 
-    @workflow.signal(description="Its change lets others go first, and has no call under way")
-    def leave(self, change: ChangeRun) -> None:
+    @workflow.signal(description="Sent by the holder to release the lock, when it has no request in flight")
+    def release(self, change: ChangeRun) -> None:
         parent = workflow.info().parent
         if parent and parent.workflow_id == change.workflow_id:
-            self._left_by = change
+            self._released_by = change
 
     @workflow.run
     async def run(self) -> None:
         parent = workflow.info().parent
         if parent is None:
-            raise ApplicationError("only a change takes a turn", type=Failure.INVALID_REQUEST, non_retryable=True)
+            message = "only a change can acquire the cluster lock"
+            raise ApplicationError(message, type=Failure.INVALID_REQUEST, non_retryable=True)
         try:
-            await workflow.wait_condition(lambda: self._left_by is not None)
-            is_free = self._left_by == ChangeRun(parent.workflow_id, parent.run_id)  # otherwise the change was reset
+            await workflow.wait_condition(lambda: self._released_by is not None)
+            # If another run released the lock, the change was reset, and the original run may still send a request.
+            is_safe = self._released_by == ChangeRun(parent.workflow_id, parent.run_id)
         except asyncio.CancelledError:  # the change has closed
-            within = timedelta(seconds=5)
-            is_free = await workflow.execute_local_activity_method(
-                LockActivities.holder_closed_normally, start_to_close_timeout=within
+            is_safe = await workflow.execute_local_activity_method(
+                LockActivities.holder_closed_normally, start_to_close_timeout=timedelta(seconds=5)
             )
-        if not is_free:
-            why = "a call of a change that was ended from outside may still arrive"
-            await uninterruptible(workflow.sleep(MUTATION_DEADLINE, summary=why))
+        if not is_safe:
+            summary = "Grace period: a request of the terminated or reset holder may still arrive"
+            await uninterruptible(workflow.sleep(MUTATION_DEADLINE, summary=summary))
 
 
 class Lock:
-    """The turn of a cluster, for one change of it. It ends with the change."""
+    """A change's handle on the cluster lock. The lock is released automatically when the change ends."""
 
     def __init__(self, change: ClusterWorkflow) -> None:
         self._change = change
-        #: The run of the turn that the change has, as far as it knows. Empty: none. Each act asks Temporal.
-        self._run_id = ""
-        #: The run of the turn that the change gave back last. It may take a moment to close.
-        self._left = ""
+        #: The run ID of the lock that the change believes it holds. Every mutation verifies this with Temporal.
+        self._run_id: str | None = None
+        #: The run ID of the lock that the change released last, which may take a moment to close.
+        self._released_run_id: str | None = None
 
-    async def take(self, *, is_free: bool = False) -> bool:
-        """Waits until the change has the turn. Returns True if it had to wait. `is_free`: it was free just now."""
-        change, since, has_waited = self._change, workflow.time(), False
-        if is_free:
-            self._run_id = await self._start()
+    async def acquire(self, *, was_free: bool = False) -> bool:
+        """Wait until the change holds the lock, and return whether it had to queue. `was_free` skips the queue once."""
+        change, queued_at, had_to_wait = self._change, workflow.time(), False
+        if was_free:
+            self._run_id = await self._try_acquire()
         while not self._run_id:
-            has_waited = True
-            waiter = LockWaiter(since, change.cluster, workflow.info().workflow_id, self._left)
-            # A change that was reset may have the turn already. Otherwise the turn is free now.
-            self._run_id = (
-                await change.run(LockActivities.wait_for_lock, waiter, WATCH, "its turn") or await self._start()
+            had_to_wait = True
+            waiter = LockWaiter(queued_at, change.cluster, workflow.info().workflow_id, self._released_run_id)
+            # This returns a run ID if the change was reset and still holds the lock, and None once the lock is free.
+            self._run_id = await change.run_activity(
+                LockActivities.wait_for_lock, waiter, WAIT_FOR_WORKFLOW, "Wait for the cluster lock", _QUEUED
             )
-        return has_waited
+            self._run_id = self._run_id or await self._try_acquire()
+        return had_to_wait
 
-    async def take_again(self) -> None:
-        """Takes the turn again, after an act has found that the change lost it."""
-        self._run_id = ""
-        await self.take()
+    async def reacquire(self) -> None:
+        """Acquire the lock again, after a mutation has found that the change no longer holds it."""
+        self._run_id = None
+        await self.acquire()
 
-    async def leave(self) -> None:
-        """Lets other changes go first."""
-        self._left, self._run_id, info, before = self._run_id, "", workflow.info(), cancels()
+    async def release(self) -> None:
+        """Release the lock, so that other changes can run."""
+        self._released_run_id, self._run_id = self._run_id, None
+        info, cancellations = workflow.info(), cancellation_count()
         lock = workflow.get_external_workflow_handle_for(ClusterLock.run, lock_id(self._change.cluster))
-        with suppress(FailureError):  # it was ended from outside
-            await uninterruptible(lock.signal(ClusterLock.leave, ChangeRun(info.workflow_id, info.run_id)))
-        if cancels() > before:
+        with suppress(FailureError):  # the lock was terminated
+            await uninterruptible(lock.signal(ClusterLock.release, ChangeRun(info.workflow_id, info.run_id)))
+        if cancellation_count() > cancellations:
             raise asyncio.CancelledError
 
-    async def _start(self) -> str:
-        """Takes the turn, and returns its run ID. Empty: another change was faster."""
-        cluster, before = self._change.cluster, cancels()
+    async def _try_acquire(self) -> str | None:
+        """Start the lock workflow and return its run ID, or None if another change was faster."""
+        cluster, cancellations = self._change.cluster, cancellation_count()
         starting = workflow.start_child_workflow(
             ClusterLock.run,
             id=lock_id(cluster),
             parent_close_policy=workflow.ParentClosePolicy.REQUEST_CANCEL,
             priority=Priority(priority_key=URGENT, fairness_key=fairness_key(cluster)),
-            static_summary=f"Whose turn it is to change {cluster}: one change at a time",
+            static_summary=f"Membership lock for {cluster}",
         )
-        taken = ""
+        run_id = None
         with suppress(WorkflowAlreadyStartedError):
-            # A cancel that reached it would be lost to the change.
-            taken = (await uninterruptible(starting)).first_execution_run_id or ""
-        if cancels() > before:
+            # The SDK would forward a cancellation to the child, and the change would never see it.
+            run_id = (await uninterruptible(starting)).first_execution_run_id
+        if cancellation_count() > cancellations:
             raise asyncio.CancelledError
-        return taken
+        return run_id

@@ -1,13 +1,12 @@
 """
-settle: look, judge, act, look again.
+The reconcile loop: check the status, evaluate it, send one request, and check again.
 
-The central idea of memberflow. The only retry of an act is another round of this loop, and each round begins with a
-look. So an act whose effect is there is never repeated, even if its answer was lost.
+This is the central idea of memberflow. The loop is the only place that retries a mutation, and every iteration starts
+from a status check. A request that took effect is therefore never sent again, even if its response was lost.
 """
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager, nullcontext
 
@@ -15,6 +14,7 @@ from temporalio import workflow
 
 from activities.authorization import NameReused, NotAllowed
 from memberflow.membership.checks import has_no_space
+from memberflow.membership.codes import Code
 from memberflow.membership.etcd_errors import NO_ACCESS, Kind
 from memberflow.membership.failures import Failure
 from memberflow.membership.in_doubt import DRAIN_PERIOD
@@ -22,144 +22,186 @@ from memberflow.membership.policy import Policy
 from memberflow.membership.reason import Reason
 from memberflow.membership.steps import DISARM, Step
 from memberflow.membership.verdicts import Done, Ready, Refuse, Wait
-from memberflow.messages.activity_io import MutationResult
+from memberflow.messages.activity_io import MutationResult, StatusCheckResult
+from workflows.activity_options import OPTIONAL_STATUS_CHECK, STATUS_CHECK
 from workflows.change import Change
-from workflows.run_activity import Stop, uninterruptible
+from workflows.deadline import deadline
+from workflows.run_activity import Abort, uninterruptible
 
-#: Makes the context manager in which a wait runs.
-Meanwhile = Callable[[], AbstractAsyncContextManager[None]]
+#: Returns the context manager in which each long wait runs.
+WaitScope = Callable[[], AbstractAsyncContextManager[None]]
 
-#: How the warning of an effect begins that not every member has confirmed.
-UNCONFIRMED = "it took effect, but is not verified"
+# These refusals are rechecked after each of these delays, in seconds, before they become final. Right after an election
+# a healthy member may not follow the new leader yet, and a member that is down may just be restarting.
+_TRANSIENT_REFUSALS = {Failure.QUORUM_AT_RISK, Failure.ORDER_IMPOSSIBLE}
+_RECHECK_DELAYS = (1.0, 2.0, 4.0, 8.0)
 
-# Seconds before another look at a refusal that may pass: right after an election a live member may not follow yet, and
-# one that is down may only be restarting.
-_SECOND_LOOKS = (1.0, 2.0, 4.0, 8.0)
-_MAY_PASS = {Failure.QUORUM_AT_RISK, Failure.ORDER_IMPOSSIBLE}
-# Waiting does not help: the looks succeed, so etcd knows the caller and refuses it, the clusters file forbids it, or
-# the request means another member.
-_HOPELESS = {*(kind.name for kind in NO_ACCESS), NotAllowed.__name__, NameReused.__name__}
+# Retrying cannot help if etcd denies access, the clusters file forbids the change, or the name has been reused.
+_PERMANENT_ERRORS = {*(kind.name for kind in NO_ACCESS), NotAllowed.__name__, NameReused.__name__}
 
-# After so many promotes that etcd refuses with MemberNotLearner, its list and raft differ for good. Before that, the
-# new voter may only be slow to apply its own promote.
-_SPLIT_AFTER = 5
+# If etcd rejects this many promotions with MemberNotLearner, its member list and raft disagree permanently. Until then,
+# the new voter may simply be slow to apply its own promotion.
+_MAX_NOT_LEARNER_ERRORS = 5
 
-# Seconds before another attempt, by the name of the error. Each further pause is longer by half, up to the longest.
-_PAUSES = {"NotSent": 0.5, "LearnerNotReady": 0.5, "MemberNotLearner": 0.8, "Unhealthy": 0.8, "TooManyLearners": 5.0}
-_PAUSE, _LONGEST_PAUSE = 0.2, 900.0
-# etcd refuses changes until the leader has been connected to every member for 5 s (HealthInterval in
-# server/etcdserver/server.go). So the first pauses after that refusal are even.
-_EVEN = 7
-# The share of Temporal's 51,200 events for one history at which a change gives up. The rest is for its rollback.
-_MOST_EVENTS = 0.4 * 51_200
+# The initial backoff in seconds, by error. It grows by half with each attempt, up to the maximum.
+_BACKOFF = {"NotSent": 0.5, "LearnerNotReady": 0.5, "MemberNotLearner": 0.8, "Unhealthy": 0.8, "TooManyLearners": 5.0}
+_DEFAULT_BACKOFF, _MAX_BACKOFF = 0.2, 900.0
+# etcd rejects membership changes until the leader has been connected to every member for 5 s (HealthInterval in
+# server/etcdserver/server.go), so the backoff stays constant for this many attempts after that error.
+_UNHEALTHY_ATTEMPTS_BEFORE_GROWTH = 7
+# A change gives up at 40% of Temporal's limit of 51,200 history events, which leaves room for its rollback.
+_MAX_HISTORY_EVENTS = 0.4 * 51_200
 
 
-async def reconcile(change: Change, step: Step, member_id: str = "", meanwhile: Meanwhile = nullcontext) -> None:
+async def reconcile(change: Change, step: Step, member_id: str | None, while_waiting: WaitScope = nullcontext) -> None:
     """
-    StatusChecks and acts until a look shows the effect of the step. `change.look` is that look then.
+    Drive `step` until a status check shows its effect, and leave that check in `change.last_check`.
 
-    It begins with the change's last look, if that was made for this step. `member_id`: the member that the step is
-    about. `meanwhile`: makes the context manager in which each wait runs. Raises Stop when the step is refused. No act
-    is under way then, and the effect of the last act is known. A cancel is raised after the answer to a call that was
-    sent. It may wait for ever: `Change.stoppable` limits its time.
+    `member_id` is the member that the step applies to, or None for a learner that has not been added yet.
+
+    Raises Abort if the step is refused; no mutation is in flight at that point. A cancellation is raised only after the
+    current mutation has returned. The loop has no time limit of its own: `rollback_on_failure` sets one.
     """
-    second_looks = iter(_SECOND_LOOKS)
-    look = change.status_check if change.status_check.step == step.activity else await change.see(step, member_id)
+    recheck_delays = iter(_RECHECK_DELAYS)
+    is_reusable = change.last_check.step == step.activity
+    check = change.last_check if is_reusable else await change.check_status(step, member_id)
     while True:
-        match look.verdict:
+        match check.verdict:
             case Done():
-                change.in_doubt.took_effect(step)
+                change.in_doubt.resolve(step)
                 return
-            case Refuse() as refused:
-                pause = next(second_looks, None) if refused.code in _MAY_PASS else None
-                if pause is None:
-                    raise Stop(refused)
-                await change.pause(pause, f"another look, since {refused.message}")
-            case Wait() as wait:
-                # A call in doubt keeps the turn from other changes. Healthy members need DRAIN_PERIOD seconds to clear it.
-                if not (change.in_doubt.acts and await change.wait_for_in_doubt_requests(2 * DRAIN_PERIOD)):
-                    async with meanwhile():
-                        await change.wait(step, member_id, wait.message, wait.foreign)
-                second_looks = iter(_SECOND_LOOKS)
             case Ready():
-                report = await change.act(step, member_id)
-                if report.effect_observed:
+                result = await change.mutate(step, member_id)
+                if result.effect_observed:
+                    if result.is_ambiguous:
+                        await _confirm_lost_response(change, step, member_id)
                     return
-                if report.lock_lost:
-                    await change.lock.take_again()
+                if result.lock_lost:
+                    await change.lock.reacquire()
                 else:
-                    await _before_another(change, step, report, meanwhile)
-        look = await change.see(step, member_id)
+                    await _back_off(change, step, result, while_waiting)
+                if result.is_ambiguous:
+                    check = await _check_after_lost_response(change, step, member_id)
+                    continue
+            case Wait() as wait:
+                await _wait(change, step, member_id, wait, while_waiting)
+                recheck_delays = iter(_RECHECK_DELAYS)
+            case Refuse() as refusal:
+                delay = next(recheck_delays, None) if refusal.code in _TRANSIENT_REFUSALS else None
+                if delay is None:
+                    raise Abort(refusal)
+                retrying = Reason(f"rechecking: {refusal.message}", code=Code.RETRYING)
+                await change.sleep(delay, f"Wait before rechecking: {refusal.message}", retrying)
+        check = await change.check_status(step, member_id)
 
 
-async def reconcile_best_effort(change: Change, step: Step, member_id: str, otherwise: str) -> bool:
+async def _check_after_lost_response(
+    change: Change, step: Step, member_id: str | None, options: workflow.ActivityConfig = STATUS_CHECK
+) -> StatusCheckResult:
+    """Find out whether a request without a definite response took effect. This check guards every such retry."""
+    summary = f"No response to {step.rpc}: checking whether {step.effect.format(change.member_name(member_id))}"
+    check = await change.check_status(step, member_id, summary, options)
+    if isinstance(check.verdict, Done):
+        message = f"no response to {step.rpc}; a status check shows that it took effect"
+        change.warn(Reason(message, code=Code.RESPONSE_LOST))
+    return check
+
+
+async def _confirm_lost_response(change: Change, step: Step, member_id: str | None) -> None:
     """
-    The same, for a step that may fail once nothing can be undone any more. Returns True when its effect shows.
+    Run the same check although the mutation itself has seen the effect, so that the history shows what happened.
 
-    It ends after `end_timeout`, and no cancel stops it. A failure becomes a warning, which begins with `otherwise`.
+    The step is complete whatever this check finds, so a failure is only a warning.
     """
-
-    async def within_limit() -> None:
-        async with asyncio.timeout(Policy.end_timeout.total_seconds()):
-            await reconcile(change, step, member_id)
-
+    observed = change.last_check
     try:
-        await uninterruptible(within_limit())
-    except (Stop, TimeoutError) as why:
-        change.warn(f"{otherwise}: {why or 'out of time'}")
-        return False
-    return True
+        if isinstance((await _check_after_lost_response(change, step, member_id, OPTIONAL_STATUS_CHECK)).verdict, Done):
+            return
+        problem = "no longer shows the effect"
+    except Abort as abort:
+        problem = f"failed ({abort.reason.message})"
+    change.record_check(observed)
+    message = f"no response to {step.rpc}; it took effect, but a second status check {problem}"
+    change.warn(Reason(message, code=Code.RESPONSE_LOST))
 
 
-async def disarm_nospace_alarm(change: Change, member_id: str) -> None:
-    """Lifts the alarm NOSPACE of a member that has left. etcd keeps it, and the cluster would take no writes."""
-    otherwise = "the cluster takes no writes until `etcdctl alarm disarm`"
-    if has_no_space(change.status_check.status, member_id) and await reconcile_best_effort(
-        change, DISARM, member_id, otherwise
-    ):
-        change.warn(f"member {member_id} had raised the alarm NOSPACE, which is lifted")
+async def _wait(change: Change, step: Step, member_id: str | None, wait: Wait, while_waiting: WaitScope) -> None:
+    # An in-doubt request keeps the lock from being released. Healthy members resolve it within DRAIN_PERIOD.
+    if change.in_doubt.requests and await change.in_doubt.wait_until_resolved(2 * DRAIN_PERIOD):
+        return
+    async with while_waiting():
+        await change.wait(step, member_id, f"Waiting: {wait.message}", wait, wait.foreign)
 
 
-async def _before_another(change: Change, step: Step, report: MutationResult, meanwhile: Meanwhile) -> None:
-    """Waits before another look at a step whose act had no effect. Raises Stop where another act can't help."""
-    error, told = report.reason.code, report.reason.message
-    if error in _HOPELESS:
-        raise Stop(report.reason)
-    change.tries[error] += 1
-    if error == Kind.MemberNotLearner.name and change.tries[error] >= _SPLIT_AFTER:
-        reason = "etcd lists the new member as a voter, while raft keeps it as a learner (etcd#21694)"
-        hint = "upgrade etcd to 3.5.31, 3.6.12 or later, then join it again"
-        raise Stop(Reason(reason, hint, Failure.SPLIT_VIEW))
+async def _back_off(change: Change, step: Step, result: MutationResult, while_waiting: WaitScope) -> None:
+    """Pause after a mutation that had no visible effect. Raises Abort if another attempt cannot help."""
+    error = result.reason.code
+    if error in _PERMANENT_ERRORS:
+        raise Abort(result.reason)
+    change.retry_counts[error] += 1
+    if error == Kind.MemberNotLearner.name and change.retry_counts[error] >= _MAX_NOT_LEARNER_ERRORS:
+        message = "etcd lists the new member as a voter, but raft still treats it as a learner (etcd#21694)"
+        hint = "upgrade etcd to 3.5.31, 3.6.12 or later, then join the member again"
+        raise Abort(Reason(message, hint, Failure.SPLIT_VIEW))
     events = workflow.info().get_current_history_length()
-    if events > _MOST_EVENTS and not change.goes_back:
-        reason = f"the change has tried for too long ({events} events in its history)"
-        raise Stop(Reason(reason, "look at its last attempts, then run it again", Failure.TOO_MANY_ATTEMPTS))
-    growing = max(0, change.tries[step.name] - 1 - (_EVEN if error == Kind.Unhealthy.name else 0))
-    if not growing and error not in _PAUSES:
-        return  # the shortest timer of Temporal lasts a second
-    seconds = min(_LONGEST_PAUSE, _PAUSES.get(error, _PAUSE) * 1.5 ** min(growing, 20))
-    async with meanwhile() if growing else nullcontext():
-        await change.pause(seconds, f"{seconds:.1f} s before another {step.name}: {told or 'no effect seen'}")
+    if events > _MAX_HISTORY_EVENTS and change.deadline is not None:  # a rollback never gives up
+        message = f"the change made too many attempts ({events} events in its history)"
+        hint = "check why the last attempts failed in Temporal's UI, then run the same command again"
+        raise Abort(Reason(message, hint, Failure.TOO_MANY_ATTEMPTS))
+
+    is_unhealthy = error == Kind.Unhealthy.name
+    growth = max(0, change.retry_counts[step.name] - 1 - (_UNHEALTHY_ATTEMPTS_BEFORE_GROWTH if is_unhealthy else 0))
+    if not growth and error not in _BACKOFF:
+        return  # retry at once, since even the shortest Temporal timer takes about a second
+    seconds = min(_MAX_BACKOFF, _BACKOFF.get(error, _DEFAULT_BACKOFF) * 1.5 ** min(growth, 20))
+    cause = "etcd reports an unhealthy cluster" if is_unhealthy else result.reason.message or "no effect was observed"
+    retrying = Reason(f"retrying: {cause}", code=Code.RETRYING)
+    async with while_waiting() if growth else nullcontext():
+        await change.sleep(seconds, f"Back off before retrying {step.rpc}: {cause}", retrying)
 
 
-async def confirm(change: Change, step: Step, member_id: str, unconfirmed: str = UNCONFIRMED) -> bool:
+async def verify(change: Change, step: Step, member_id: str | None, warning: Reason | None = None) -> bool:
     """
-    Waits, for a while, until every member confirms the step's effect. Returns True when all of them do.
+    Wait for a limited time until every member confirms the effect of `step`, and return whether they all did.
 
-    Raises Stop where a member contradicts it. Silence is no failure, and becomes a warning that begins with
-    `unconfirmed`. Nothing undoes the effect, so a cancel does not interrupt this.
+    Raises Abort if a member contradicts the effect. A member that does not respond only causes a warning, whose
+    wording `warning` overrides. The effect cannot be undone, so cancellation does not interrupt this.
     """
-    verdict = change.status_check.confirmed if change.status_check.step == step.activity else None
+    verdict = change.last_check.confirmed if change.last_check.step == step.activity else None
     if not isinstance(verdict, Done):
         try:
-            verdict = (await uninterruptible(change.verify(step, member_id))).verdict
-        except Stop as stop:
-            if stop.reason.code == Failure.SPLIT_VIEW:
+            verdict = (await uninterruptible(change.wait_for_verification(step, member_id))).verdict
+        except Abort as abort:
+            if abort.reason.code == Failure.SPLIT_VIEW:
                 raise
-            verdict = Wait(stop.reason.message)
+            verdict = Wait(abort.reason.message, code=Code.STATUS_CHECK_FAILING)
     match verdict:
-        case Refuse() as refused:
-            raise Stop(refused)
-        case Wait(text):
-            change.warn(f"{unconfirmed}: {text}")
+        case Refuse() as refusal:
+            raise Abort(refusal)
+        case Wait(cause):
+            warning = warning or Reason(f"{step.rpc} took effect, but could not be verified")
+            change.warn(Reason(f"{warning.message} ({cause})", warning.hint, Code.NOT_VERIFIED))
     return isinstance(verdict, Done)
+
+
+async def disarm_nospace_alarm(change: Change, member_id: str | None) -> None:
+    """
+    Disarm the NOSPACE alarm of a removed member, if it raised one. etcd would keep it and reject all writes.
+
+    The removal is already complete, so this cannot be cancelled, and a failure is only a warning.
+    """
+    if not member_id or not has_no_space(change.last_check.status, member_id):
+        return
+
+    async def disarm() -> None:
+        async with deadline(Policy.end_timeout.total_seconds(), "Deadline for disarming the NOSPACE alarm"):
+            await reconcile(change, DISARM, member_id)
+
+    try:
+        await uninterruptible(disarm())
+    except (Abort, TimeoutError) as error:
+        cause = error.reason.message if isinstance(error, Abort) else "timed out"
+        message = f"could not disarm the NOSPACE alarm ({cause}), so the cluster rejects writes"
+        change.warn(Reason(message, "run `etcdctl alarm disarm`", Code.ALARM_ACTIVE))
+    else:
+        change.warn(Reason(f"disarmed the NOSPACE alarm that member {member_id} had raised", code=Code.ALARM_DISARMED))

@@ -1,4 +1,4 @@
-"""Runs activities for workflows. A cancel and a time-out reach them, and a failure becomes a Stop."""
+"""Helpers that run activities with asyncio's cancellation semantics, and turn their failures into `Abort`."""
 
 from __future__ import annotations
 
@@ -23,9 +23,12 @@ S = TypeVar("S")
 A = TypeVar("A")
 T = TypeVar("T")
 
+#: Summaries of activities and timers are truncated to this many characters.
+MAX_SUMMARY_LENGTH = 200
 
-class Stop(ApplicationError):
-    """Raised where a workflow can't go on, with the reason."""
+
+class Abort(ApplicationError):
+    """Raised when a workflow cannot continue."""
 
     def __init__(self, reason: Reason) -> None:
         super().__init__(reason.message, reason.hint, type=reason.code, non_retryable=True)
@@ -33,95 +36,96 @@ class Stop(ApplicationError):
 
 
 @overload
-async def run(
+async def run_activity(
     activity: Callable[[S, A], Awaitable[T]],
     argument: A,
-    limits: workflow.ActivityConfig,
+    options: workflow.ActivityConfig,
     summary: str,
     task_queue: str | None = None,
 ) -> T: ...
 
 
 @overload
-async def run(
+async def run_activity(
     activity: Callable[[S, A], T],
     argument: A,
-    limits: workflow.ActivityConfig,
+    options: workflow.ActivityConfig,
     summary: str,
     task_queue: str | None = None,
 ) -> T: ...
 
 
-async def run(
-    activity: Any, argument: object, limits: workflow.ActivityConfig, summary: str, task_queue: str | None = None
+async def run_activity(
+    activity: Any, argument: object, options: workflow.ActivityConfig, summary: str, task_queue: str | None = None
 ) -> Any:
-    """The result of an activity. Raises Stop where it fails."""
-    return await result_of(start(activity, argument, limits, summary, task_queue))
+    """Run an activity and return its result. Raises Abort if it fails."""
+    return await await_activity(start_activity(activity, argument, options, summary, task_queue))
 
 
 async def load_cluster_config(cluster: str) -> ClusterConfig:
-    """Reads all that a workflow needs from this worker's clusters file. A local activity costs one event."""
-    within = timedelta(minutes=1)
-    return await result_of(
-        workflow.start_local_activity_method(StatusChecks.load_cluster_config, cluster, start_to_close_timeout=within)
+    """Load a cluster's settings from the worker's clusters file. As a local activity, this costs one history event."""
+    return await await_activity(
+        workflow.start_local_activity_method(
+            StatusChecks.load_cluster_config, cluster, start_to_close_timeout=timedelta(minutes=1)
+        )
     )
 
 
-async def result_of(activity: workflow.ActivityHandle[T]) -> T:
-    """
-    The result of an activity that was started. Raises Stop where it fails.
-
-    After a cancel or a time-out it waits until the activity has ended, and then raises CancelledError. The SDK alone
-    would return the result of an activity that still completes. Otherwise it would raise an ActivityError, which
-    `asyncio.timeout` does not turn into a TimeoutError.
-    """
-    before = cancels()
-    try:
-        result = await activity
-    except FailureError as error:  # a local activity has no ActivityError around it
-        if cancels() == before:
-            raise stop_of(error) from None
-    else:
-        if cancels() == before:
-            return result
-    raise asyncio.CancelledError
-
-
-def start(
+def start_activity(
     activity: Any,
     argument: object,
-    limits: workflow.ActivityConfig,
+    options: workflow.ActivityConfig,
     summary: str,
     task_queue: str | None = None,
     result_type: type | None = None,
 ) -> workflow.ActivityHandle[Any]:
-    """Starts an activity. A cancel waits until the activity has ended, except with the limits WATCH."""
+    """Start an activity. Unless `options` says otherwise, cancelling it waits until it has stopped."""
     config: workflow.ActivityConfig = {
         "cancellation_type": workflow.ActivityCancellationType.WAIT_CANCELLATION_COMPLETED,
-        **limits,
+        **options,
         "task_queue": task_queue,
-        "summary": summary[:200],
+        "summary": summary[:MAX_SUMMARY_LENGTH],
     }
-    if priority := limits.get("priority"):  # by itself, it would drop the workflow's fairness key
+    if priority := options.get("priority"):  # passed as it is, it would drop the workflow's fairness key
         config["priority"] = replace(workflow.info().priority, priority_key=priority.priority_key)
     return workflow.start_activity(activity, args=[argument], result_type=result_type, **config)
 
 
-def cancels() -> int:
-    """The number of cancels of the running task: by a person, or by a time-out whose block has not ended yet."""
+async def await_activity(activity: workflow.ActivityHandle[T]) -> T:
+    """
+    Return the result of a started activity. Raises Abort if it fails.
+
+    If the task is cancelled or times out, this waits for the activity to stop and then raises CancelledError. The SDK
+    on its own would either return the result of an activity that completed anyway, or raise an ActivityError, which
+    `asyncio.timeout` does not convert into a TimeoutError.
+    """
+    cancellations = cancellation_count()
+    try:
+        result = await activity
+    except FailureError as error:  # a local activity's failure is not wrapped in an ActivityError
+        if cancellation_count() == cancellations:
+            raise Abort(failure_reason(error)) from None
+    else:
+        if cancellation_count() == cancellations:
+            return result
+    raise asyncio.CancelledError
+
+
+def cancellation_count() -> int:
+    """Return how often the current task has been cancelled, by a client or by a timeout whose block is still open."""
     task = asyncio.current_task()
     assert task
     return task.cancelling()
 
 
 def raise_if_cancelled() -> None:
-    """Raises CancelledError in a workflow that was cancelled, although the cancel was too late for the step before."""
+    """Raise CancelledError if the workflow was cancelled, even if that came too late to stop the previous step."""
     if workflow.cancellation_reason() is not None:
         raise asyncio.CancelledError
 
 
 async def uninterruptible(work: Coroutine[Any, Any, T]) -> T:
-    """Runs work to its end, and returns its result. Neither a cancel nor a time-out interrupts it."""
+    """Run `work` to completion and return its result, ignoring cancellation and enclosing timeouts."""
     task = asyncio.create_task(work)
     while not task.done():
         with suppress(asyncio.CancelledError):
@@ -129,30 +133,30 @@ async def uninterruptible(work: Coroutine[Any, Any, T]) -> T:
     return task.result()
 
 
-def stop_of(error: FailureError) -> Stop:
-    """The Stop for a failed activity. Its reason is the first named error among the causes, or the last cause."""
+def failure_reason(error: FailureError) -> Reason:
+    """Return why an activity failed: the first typed ApplicationError among the causes, or else the root cause."""
     cause: BaseException = error
     while cause.__cause__ is not None and not (isinstance(cause, ApplicationError) and cause.type):
         cause = cause.__cause__
     if isinstance(cause, TemporalTimeout) and cause.type is TimeoutType.SCHEDULE_TO_START:
         hint = "start a worker for this cluster's task queue: `memberflow worker --serve QUEUE`"
-        return Stop(Reason("no worker took the work in time", hint, Failure.NO_WORKER))
+        return Reason("no worker picked up the task in time", hint, Failure.NO_WORKER)
     if isinstance(cause, ApplicationError):
         hint = str(cause.details[0]) if cause.details else ""
-        return Stop(Reason(cause.message, hint, cause.type or Failure.ACTIVITY_FAILED))
-    return Stop(Reason(str(cause), code=type(cause).__name__))
+        return Reason(cause.message, hint, cause.type or Failure.ACTIVITY_FAILED)
+    return Reason(str(cause), code=type(cause).__name__)
 
 
-def report_of(error: ActivityError) -> MutationResult:
+def infer_mutation_result(error: ActivityError) -> MutationResult:
     """
-    The report of an act that failed without returning one.
+    Work out what a mutation did when it failed without returning a result.
 
-    The last heartbeat before the call names the member that gets it. An act that timed out or was cancelled without
-    that heartbeat has sent nothing.
+    A mutation heartbeats the recipient's ID just before it sends its request. If it timed out or was cancelled without
+    that heartbeat, it sent nothing.
     """
-    reason, cause = stop_of(error).reason, error.cause
-    told = cause.last_heartbeat_details if isinstance(cause, TemporalTimeout) else ()
-    receiver = str(told[1]) if len(told) == 2 else ""
-    if isinstance(cause, TemporalTimeout | CancelledError) and not receiver:
+    reason, cause = failure_reason(error), error.cause
+    heartbeat = cause.last_heartbeat_details if isinstance(cause, TemporalTimeout) else ()
+    recipient = str(heartbeat[1]) if len(heartbeat) == 2 else ""
+    if isinstance(cause, TemporalTimeout | CancelledError) and not recipient:
         return MutationResult(sent=False, applied="no", reason=reason)
-    return MutationResult(sent=True, applied="maybe", reason=reason, sent_to=receiver)
+    return MutationResult(sent=True, applied="maybe", reason=reason, sent_to=recipient)

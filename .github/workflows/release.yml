@@ -1,5 +1,6 @@
-# Publishes a release when the tag of a version is pushed: wheel, self-contained files, SBOM, checksums, and the image.
-# Before the first release, try it with a tag like v0.1.0-rc1. Each release has its version and date in CHANGELOG.md.
+# Publishes a release when a version tag is pushed: wheel, self-contained executables, SBOM, checksums and image.
+# Before the first release, test this workflow with a tag such as v0.1.0-rc1. Record the version and date of every
+# release in CHANGELOG.md.
 name: release
 on:
   push:
@@ -15,26 +16,26 @@ jobs:
     steps:
       - run: git clone --quiet --depth 1 --branch "$GITHUB_REF_NAME" "$GITHUB_SERVER_URL/$GITHUB_REPOSITORY" .
       - run: make check test
-      - name: this release's own addresses, for its notes and its alerts
+      - name: Insert release URLs into the release notes and alerting rules
         run: |
-          here="$GITHUB_SERVER_URL/$GITHUB_REPOSITORY" tag="$GITHUB_REF_NAME"
+          repo_url="$GITHUB_SERVER_URL/$GITHUB_REPOSITORY" tag="$GITHUB_REF_NAME"
           version=$(sed -n 's/^version = "\(.*\)"/\1/p' pyproject.toml)
-          [[ $tag == "v$version"* ]] || { echo "the tag $tag is not for version $version" >&2; exit 1; }
+          [[ $tag == "v$version"* ]] || { echo "Error: tag $tag does not match version $version" >&2; exit 1; }
           image="ghcr.io/${GITHUB_REPOSITORY,,}:${tag#v}"
-          sed -i "s|FILES|$here/releases/download/$tag|; s|VERSION|$version|; s|PAGES|$here/blob/$tag|g; s|IMAGE|$image|" deploy/release.md
-          sed -i "s|runbook_url: |&$here/blob/$tag/|" deploy/prometheus/memberflow.rules.yaml
+          sed -i "s|FILES|$repo_url/releases/download/$tag|; s|VERSION|$version|; s|PAGES|$repo_url/blob/$tag|g; s|IMAGE|$image|" deploy/release.md
+          sed -i "s|runbook_url: |&$repo_url/blob/$tag/|" deploy/prometheus/memberflow.rules.yaml
           echo "IMAGE=$image" >>"$GITHUB_ENV"
       - run: make dist ARCH="x86_64 aarch64"
-      - name: image
+      - name: Build and push the image
         env:
           GH_TOKEN: ${{ github.token }}
         run: |
           docker build --file deploy/Dockerfile --tag "$IMAGE" .
           docker login ghcr.io --username "$GITHUB_ACTOR" --password-stdin <<<"$GH_TOKEN"
           docker push "$IMAGE"
-      - name: publish
+      - name: Publish the release
         env:
           GH_TOKEN: ${{ github.token }}
         run: |
-          [[ $GITHUB_REF_NAME == *-* ]] && early=--prerelease
-          gh release create "$GITHUB_REF_NAME" dist/* --verify-tag ${early:-} --notes-file deploy/release.md
+          [[ $GITHUB_REF_NAME == *-* ]] && prerelease=--prerelease
+          gh release create "$GITHUB_REF_NAME" dist/* --verify-tag ${prerelease:-} --notes-file deploy/release.md

@@ -1,21 +1,28 @@
 """
-Encrypts what Temporal keeps of a change: every payload, and the messages and stack traces of failures.
+Example plugin that encrypts the data stored in Temporal: all payloads, and the messages and stack traces of failures.
 
-An example for MEMBERFLOW_PLUGINS, which takes plugins of Temporal's own kind. Set it for all workers and commands:
+MEMBERFLOW_PLUGINS accepts standard Temporal SDK plugins. Set these variables for every worker and CLI invocation:
 
     export PYTHONPATH=/etc/memberflow/plugins MEMBERFLOW_PLUGINS=encryption:plugin
     export PAYLOAD_KEYS=/etc/memberflow/payload.keys
 
-That file has a key in each line, made by `openssl rand -base64 32 | tr +/ -_`. The first one encrypts, and all of them
-decrypt. For a new key, add its line behind the old one everywhere, then put it first. Take the old line away when the
-namespace's retention has passed.
+The key file contains one key per line. Generate a key with `openssl rand -base64 32 | tr +/ -_`. The first key is used
+for encryption, and all keys are tried for decryption. To rotate keys:
 
-Workflow IDs stay readable, with their names of clusters and members. So do types of failures, reasons of cancels, and
-the identities of clients (`user@host`). Plain payloads are still accepted, so encryption does not prove who sent them.
-Whoever writes to the namespace can send a running change a signal that nobody can decrypt. The change then stands
-still: reset it to a task before that signal.
+1. Append the new key to the file on every host.
+2. Move the new key to the first line.
+3. Remove the old key once the namespace's retention period has passed.
 
-Started as a program, this file is a codec server for Temporal's UI at this URL, and for Temporal's command line:
+Limitations:
+
+- Workflow IDs (which contain cluster and member names), failure types, cancellation reasons and client identities
+  (`user@host`) are not encrypted.
+- Unencrypted payloads are still accepted, so encryption does not authenticate the sender.
+- Anyone with write access to the namespace can block a running change by sending it a signal that cannot be decrypted.
+  To recover, reset the workflow to a task before that signal.
+
+Run this file as a script to start a codec server for the Temporal UI and CLI. The arguments are the port to listen on
+and the URL of the UI:
 
     python encryption.py 8234 http://localhost:8233
 """
@@ -42,12 +49,14 @@ ENCODING = b"binary/encrypted"
 
 
 class MissingKey(MemberflowError):
-    """A worker without the key ends no change: Temporal tries again, until a worker has it."""
+    """A payload cannot be decrypted. The change does not fail: Temporal retries until a worker has the key."""
 
-    hint = "add the key to the file that PAYLOAD_KEYS names"
+    hint = "add the key to the file named by PAYLOAD_KEYS"
 
 
-class Encryption(PayloadCodec):
+class EncryptionCodec(PayloadCodec):
+    """Encrypts payloads with the first Fernet key and decrypts them with any of the keys."""
+
     def __init__(self, keys: Sequence[str]) -> None:
         self._keys = MultiFernet([Fernet(key) for key in keys])
 
@@ -58,49 +67,51 @@ class Encryption(PayloadCodec):
         ]
 
     async def decode(self, payloads: Sequence[Payload]) -> list[Payload]:
-        return [self._decrypted(payload) for payload in payloads]
+        return [self._decrypt(payload) for payload in payloads]
 
-    def _decrypted(self, payload: Payload) -> Payload:
+    def _decrypt(self, payload: Payload) -> Payload:
         if payload.metadata["encoding"] != ENCODING:
-            return payload  # from the time before the first key
+            return payload  # written before encryption was enabled
         try:
             return Payload.FromString(self._keys.decrypt(payload.data))
         except InvalidToken:
-            raise MissingKey("a payload is encrypted with a key that this process does not have") from None
+            raise MissingKey("cannot decrypt a payload with any of the configured keys") from None
 
 
-encryption = Encryption(Path(os.environ["PAYLOAD_KEYS"]).read_text().split())
+codec = EncryptionCodec(Path(os.environ["PAYLOAD_KEYS"]).read_text().split())
 
 
-def encrypted(converter: DataConverter | None) -> DataConverter:
-    plain = converter or DataConverter.default
-    failures: Any = plain.failure_converter_class
-    failures = partial(failures, encode_common_attributes=True)
-    return replace(plain, payload_codec=encryption, failure_converter_class=failures)
+def with_encryption(converter: DataConverter | None) -> DataConverter:
+    """Return a copy of `converter` (or of the default converter) that encrypts payloads and failure details."""
+    base = converter or DataConverter.default
+    failure_converter: Any = base.failure_converter_class
+    failure_converter = partial(failure_converter, encode_common_attributes=True)
+    return replace(base, payload_codec=codec, failure_converter_class=failure_converter)
 
 
-plugin = SimplePlugin("encryption", data_converter=encrypted)
+plugin = SimplePlugin("encryption", data_converter=with_encryption)
 
 
 class CodecServer(BaseHTTPRequestHandler):
-    """Temporal's remote codec protocol. Every program of this machine can read all payloads here."""
+    """Implements Temporal's remote codec protocol without authentication: any local process can decrypt payloads."""
 
-    ui = ""
+    #: The only browser origin that may send requests.
+    ui_origin = ""
 
     def do_OPTIONS(self) -> None:
-        self._answer(b"")
+        self._respond(b"")
 
     def do_POST(self) -> None:
-        if self.headers.get("Origin", self.ui) != self.ui:
-            self.send_error(403, "this web page may not ask")
+        if self.headers.get("Origin", self.ui_origin) != self.ui_origin:
+            self.send_error(403, "origin not allowed")
             return
-        asked = json_format.Parse(self.rfile.read(int(self.headers["Content-Length"])), Payloads())
-        convert = encryption.encode if self.path.endswith("/encode") else encryption.decode
-        self._answer(json_format.MessageToJson(Payloads(payloads=asyncio.run(convert(asked.payloads)))).encode())
+        request = json_format.Parse(self.rfile.read(int(self.headers["Content-Length"])), Payloads())
+        convert = codec.encode if self.path.endswith("/encode") else codec.decode
+        self._respond(json_format.MessageToJson(Payloads(payloads=asyncio.run(convert(request.payloads)))).encode())
 
-    def _answer(self, body: bytes) -> None:
+    def _respond(self, body: bytes) -> None:
         self.send_response(200)
-        self.send_header("Access-Control-Allow-Origin", self.ui)
+        self.send_header("Access-Control-Allow-Origin", self.ui_origin)
         self.send_header("Access-Control-Allow-Headers", "Authorization, Caller-Type, Content-Type, X-Namespace")
         self.send_header("Content-Length", str(len(body)))
         self.end_headers()
@@ -108,5 +119,5 @@ class CodecServer(BaseHTTPRequestHandler):
 
 
 if __name__ == "__main__":
-    port, CodecServer.ui = sys.argv[1:]
+    port, CodecServer.ui_origin = sys.argv[1:]
     ThreadingHTTPServer(("127.0.0.1", int(port)), CodecServer).serve_forever()

@@ -1,64 +1,64 @@
-# Alerts on memberflow's workers. `runbook_url` is a section of the runbook in this repository. In the file of a
-# release it is a whole address.
-# Gauges of the same cluster come from every worker, so rules take their maximum.
+# Alerting rules for memberflow. Each `runbook_url` is relative to the repository root; the copy of this file that is
+# attached to a release has absolute URLs.
+# Every worker exports the per-cluster gauges, so the rules aggregate them by cluster.
 groups:
   - name: memberflow
     rules:
       - alert: MemberflowNoWorker
-        # The queue of the workflows. Other sites have queues of their own: copy this alert for each.
+        # This covers the workflow task queue. If other sites use their own task queues, copy this alert for each of them.
         expr: absent(memberflow_ready{task_queue="memberflow"} == 1)
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: No worker is ready
-          description: Changes of every cluster stand still, and new ones are refused. Start a worker, or look at the log of one.
-          runbook_url: docs/runbook.md#it-waits
+          summary: No memberflow worker is ready
+          description: Changes are stalled on all clusters, and new changes are refused. Start a worker, or check the worker logs.
+          runbook_url: docs/runbook.md#memberflownoworker
 
       - alert: MemberflowWorkerNotReady
         expr: memberflow_ready == 0
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "The worker {{ $labels.instance }} is not ready"
-          description: Temporal does not answer it, or has not seen it poll. Its /readyz says why.
-          runbook_url: docs/runbook.md#it-waits
+          summary: "Worker {{ $labels.instance }} is not ready"
+          description: The worker cannot reach Temporal, or Temporal does not list it as a poller. Check its /readyz endpoint for the reason.
+          runbook_url: docs/runbook.md#memberflowworkernotready
 
       - alert: MemberflowLearnerTooLong
         expr: max by (cluster) (memberflow_learner_age_seconds) > 3600
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.cluster }} has had a learner for {{ $value | humanizeDuration }}"
-          description: A join does not get on, or a learner was left behind. No other member can join meanwhile.
-          runbook_url: docs/runbook.md#it-waits
+          summary: "Cluster {{ $labels.cluster }} has had a learner for {{ $value | humanizeDuration }}"
+          description: A join is not making progress, or a learner was left behind. No other member can join until it is promoted or removed.
+          runbook_url: docs/runbook.md#memberflowlearnertoolong
 
       - alert: MemberflowChangeHeld
         expr: max by (cluster) (memberflow_open_changes{state="held"}) > 0
         for: 30m
         labels: {severity: warning}
         annotations:
-          summary: "A change of {{ $labels.cluster }} is held"
-          description: It waits for a person. Let it go on with `memberflow resume`, or end it with `memberflow cancel`.
-          runbook_url: docs/runbook.md#to-steer-it
+          summary: "A change to cluster {{ $labels.cluster }} is waiting for approval"
+          description: Approve it with `memberflow resume`, or cancel it with `memberflow cancel`.
+          runbook_url: docs/runbook.md#memberflowchangeheld
 
       - alert: MemberflowChangesQueued
-        expr: max by (cluster) (memberflow_open_changes{state="waiting"}) > 5
+        expr: max by (cluster) (memberflow_open_changes{state="queued"}) > 5
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $value }} changes of {{ $labels.cluster }} wait in line"
-          description: "`memberflow status {{ $labels.cluster }}` shows which change has the turn, and what it waits for."
-          runbook_url: docs/runbook.md#a-join-blocks-an-urgent-change
+          summary: "{{ $value }} changes are queued for cluster {{ $labels.cluster }}"
+          description: "Run `memberflow status {{ $labels.cluster }}` to see which change holds the cluster lock and what it is waiting for."
+          runbook_url: docs/runbook.md#memberflowchangesqueued
 
       - alert: MemberflowLockStalled
         expr: max by (cluster) (memberflow_lock_idle_seconds) > 900
         labels: {severity: warning}
         annotations:
-          summary: "The change that has the turn of {{ $labels.cluster }} has not moved for {{ $value | humanizeDuration }}"
-          description: It is not held. The changes behind it wait, too.
-          runbook_url: docs/runbook.md#it-waits
+          summary: "The change holding the lock on cluster {{ $labels.cluster }} has made no progress for {{ $value | humanizeDuration }}"
+          description: "It is not waiting for approval, and it blocks all queued changes. Run `memberflow status {{ $labels.cluster }}` to see what it is waiting for."
+          runbook_url: docs/runbook.md#memberflowlockstalled
 
       - alert: MemberflowChangeFailed
-        # A counter appears with its first change, so there is no increase from 0 to see.
+        # A series first appears with the value 1, which increase() misses. The `unless ... offset` clause catches that.
         expr: >-
           sum by (cluster, operation, failure) (
           increase(memberflow_changes_total{outcome=~"failed|rolled-back"}[1h]) > 0
@@ -66,24 +66,24 @@ groups:
           unless memberflow_changes_total{outcome=~"failed|rolled-back"} offset 1h)
         labels: {severity: warning}
         annotations:
-          summary: "A {{ $labels.operation }} of {{ $labels.cluster }} failed: {{ $labels.failure }}"
-          description: "`memberflow changes {{ $labels.cluster }}` shows the reason."
-          runbook_url: docs/runbook.md#it-failed
+          summary: "A {{ $labels.operation }} operation on cluster {{ $labels.cluster }} failed with {{ $labels.failure }}"
+          description: "Run `memberflow changes {{ $labels.cluster }}` to see the reason."
+          runbook_url: docs/runbook.md#memberflowchangefailed
 
       - alert: MemberflowClusterUnreadable
         expr: max by (cluster) (memberflow_cluster_readable) == 0
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "No worker can read the members of {{ $labels.cluster }}"
-          description: Its quorum is gone, or the network, the certificates or the endpoints are wrong. `memberflow doctor` says which.
-          runbook_url: docs/runbook.md#a-member-is-dead
+          summary: "No worker can read the member list of cluster {{ $labels.cluster }}"
+          description: The cluster has lost quorum, or there is a problem with the network, certificates or endpoints. Run `memberflow doctor` to diagnose it.
+          runbook_url: docs/runbook.md#memberflowclusterunreadable
 
       - alert: MemberflowCertificateExpires
         expr: min by (cluster, file) (memberflow_certificate_days_left) < 14
         for: 1h
         labels: {severity: warning}
         annotations:
-          summary: "The {{ $labels.file }} of {{ $labels.cluster }} expires in {{ $value | humanize }} days"
-          description: Without it, no worker can look at the cluster. Workers read a renewed file by themselves.
-          runbook_url: docs/runbook.md#rare-cases
+          summary: "The {{ $labels.file }} file for cluster {{ $labels.cluster }} expires in {{ $value | humanize }} days"
+          description: Workers cannot connect to the cluster once the certificate has expired. Renew it; workers reload the file automatically.
+          runbook_url: docs/runbook.md#memberflowcertificateexpires

@@ -1,4 +1,4 @@
-# promtool test rules memberflow.test.yaml
+# Unit tests for the alerting rules. Run them with: promtool test rules memberflow.test.yaml
 rule_files: [memberflow.rules.yaml]
 evaluation_interval: 1m
 
@@ -15,9 +15,9 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical}
             exp_annotations:
-              summary: No worker is ready
-              description: Changes of every cluster stand still, and new ones are refused. Start a worker, or look at the log of one.
-              runbook_url: docs/runbook.md#it-waits
+              summary: No memberflow worker is ready
+              description: Changes are stalled on all clusters, and new changes are refused. Start a worker, or check the worker logs.
+              runbook_url: docs/runbook.md#memberflownoworker
 
   - name: one of two workers is not ready
     interval: 1m
@@ -32,11 +32,11 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, instance: b, task_queue: memberflow}
             exp_annotations:
-              summary: The worker b is not ready
-              description: Temporal does not answer it, or has not seen it poll. Its /readyz says why.
-              runbook_url: docs/runbook.md#it-waits
+              summary: Worker b is not ready
+              description: The worker cannot reach Temporal, or Temporal does not list it as a poller. Check its /readyz endpoint for the reason.
+              runbook_url: docs/runbook.md#memberflowworkernotready
 
-  - name: a learner that stays, seen for longer by one worker than by the other
+  - name: a long-lived learner fires the alert even if workers report different ages
     interval: 1m
     input_series:
       - {series: 'memberflow_learner_age_seconds{cluster="prod", instance="a"}', values: "0+60x90"}
@@ -48,15 +48,15 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, cluster: prod}
             exp_annotations:
-              summary: prod has had a learner for 1h 2m 0s
-              description: A join does not get on, or a learner was left behind. No other member can join meanwhile.
-              runbook_url: docs/runbook.md#it-waits
+              summary: Cluster prod has had a learner for 1h 2m 0s
+              description: A join is not making progress, or a learner was left behind. No other member can join until it is promoted or removed.
+              runbook_url: docs/runbook.md#memberflowlearnertoolong
 
-  - name: a change that is held, and a line behind it
+  - name: a change is waiting for approval while others are queued behind it
     interval: 1m
     input_series:
       - {series: 'memberflow_open_changes{cluster="prod", state="held"}', values: "1x60"}
-      - {series: 'memberflow_open_changes{cluster="prod", state="waiting"}', values: "6x60"}
+      - {series: 'memberflow_open_changes{cluster="prod", state="queued"}', values: "6x60"}
       - {series: 'memberflow_open_changes{cluster="prod", state="running"}', values: "0x60"}
       - {series: 'memberflow_lock_idle_seconds{cluster="prod"}', values: "0x60"}
     alert_rule_test:
@@ -67,20 +67,20 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, cluster: prod}
             exp_annotations:
-              summary: A change of prod is held
-              description: It waits for a person. Let it go on with `memberflow resume`, or end it with `memberflow cancel`.
-              runbook_url: docs/runbook.md#to-steer-it
+              summary: A change to cluster prod is waiting for approval
+              description: Approve it with `memberflow resume`, or cancel it with `memberflow cancel`.
+              runbook_url: docs/runbook.md#memberflowchangeheld
       - {eval_time: 14m, alertname: MemberflowChangesQueued, exp_alerts: []}
       - eval_time: 16m
         alertname: MemberflowChangesQueued
         exp_alerts:
           - exp_labels: {severity: warning, cluster: prod}
             exp_annotations:
-              summary: 6 changes of prod wait in line
-              description: "`memberflow status prod` shows which change has the turn, and what it waits for."
-              runbook_url: docs/runbook.md#a-join-blocks-an-urgent-change
+              summary: 6 changes are queued for cluster prod
+              description: Run `memberflow status prod` to see which change holds the cluster lock and what it is waiting for.
+              runbook_url: docs/runbook.md#memberflowchangesqueued
 
-  - name: a turn without progress
+  - name: the lock holder makes no progress
     interval: 1m
     input_series:
       - {series: 'memberflow_lock_idle_seconds{cluster="prod"}', values: "0+60x30"}
@@ -91,11 +91,11 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, cluster: prod}
             exp_annotations:
-              summary: The change that has the turn of prod has not moved for 16m 0s
-              description: It is not held. The changes behind it wait, too.
-              runbook_url: docs/runbook.md#it-waits
+              summary: The change holding the lock on cluster prod has made no progress for 16m 0s
+              description: It is not waiting for approval, and it blocks all queued changes. Run `memberflow status prod` to see what it is waiting for.
+              runbook_url: docs/runbook.md#memberflowlockstalled
 
-  - name: the first failure of a kind, and no alert for refusals and successes
+  - name: the first failure of a type fires the alert, but refusals and successes do not
     interval: 1m
     input_series:
       - {series: 'memberflow_changes_total{cluster="prod", operation="join", outcome="rolled-back", failure="StartTimeout"}', values: "_x30 1x200"}
@@ -109,11 +109,11 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, cluster: prod, operation: join, failure: StartTimeout}
             exp_annotations:
-              summary: "A join of prod failed: StartTimeout"
-              description: "`memberflow changes prod` shows the reason."
-              runbook_url: docs/runbook.md#it-failed
+              summary: A join operation on cluster prod failed with StartTimeout
+              description: Run `memberflow changes prod` to see the reason.
+              runbook_url: docs/runbook.md#memberflowchangefailed
 
-  - name: another failure of a kind
+  - name: a repeated failure of the same type fires the alert again
     interval: 1m
     input_series:
       - {series: 'memberflow_changes_total{cluster="prod", operation="join", outcome="failed", failure="LearnerStalled"}', values: "1x180 2x200"}
@@ -125,27 +125,27 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, cluster: prod, operation: join, failure: LearnerStalled}
             exp_annotations:
-              summary: "A join of prod failed: LearnerStalled"
-              description: "`memberflow changes prod` shows the reason."
-              runbook_url: docs/runbook.md#it-failed
+              summary: A join operation on cluster prod failed with LearnerStalled
+              description: Run `memberflow changes prod` to see the reason.
+              runbook_url: docs/runbook.md#memberflowchangefailed
 
-  - name: a cluster that one worker reads, and one that none reads
+  - name: a cluster is unreadable only if no worker can read it
     interval: 1m
     input_series:
       - {series: 'memberflow_cluster_readable{cluster="prod", instance="a"}', values: "0x20"}
       - {series: 'memberflow_cluster_readable{cluster="prod", instance="b"}', values: "1x20"}
-      - {series: 'memberflow_cluster_readable{cluster="away", instance="a"}', values: "0x20"}
+      - {series: 'memberflow_cluster_readable{cluster="staging", instance="a"}', values: "0x20"}
     alert_rule_test:
       - eval_time: 10m
         alertname: MemberflowClusterUnreadable
         exp_alerts:
-          - exp_labels: {severity: warning, cluster: away}
+          - exp_labels: {severity: warning, cluster: staging}
             exp_annotations:
-              summary: No worker can read the members of away
-              description: Its quorum is gone, or the network, the certificates or the endpoints are wrong. `memberflow doctor` says which.
-              runbook_url: docs/runbook.md#a-member-is-dead
+              summary: No worker can read the member list of cluster staging
+              description: The cluster has lost quorum, or there is a problem with the network, certificates or endpoints. Run `memberflow doctor` to diagnose it.
+              runbook_url: docs/runbook.md#memberflowclusterunreadable
 
-  - name: a certificate that expires
+  - name: a certificate is about to expire
     interval: 1m
     input_series:
       - {series: 'memberflow_certificate_days_left{cluster="prod", file="cert"}', values: "14x60 13x120"}
@@ -157,6 +157,6 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, cluster: prod, file: cert}
             exp_annotations:
-              summary: The cert of prod expires in 13 days
-              description: Without it, no worker can look at the cluster. Workers read a renewed file by themselves.
-              runbook_url: docs/runbook.md#rare-cases
+              summary: The cert file for cluster prod expires in 13 days
+              description: Workers cannot connect to the cluster once the certificate has expired. Renew it; workers reload the file automatically.
+              runbook_url: docs/runbook.md#memberflowcertificateexpires

@@ -1,1 +1,1 @@
-"""The command line: a file for each command, named as the command, and the modules that they share."""
+"""The command-line interface: one module per command, named after it, plus the modules that they share."""

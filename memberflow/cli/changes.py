@@ -1,4 +1,4 @@
-"""memberflow changes"""
+"""The `memberflow changes` command."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from memberflow.cli.app import INSPECT, app, examples, run
 from memberflow.cli.options import Cluster, Json, ListOutput, read_duration
 
 if TYPE_CHECKING:
-    from memberflow.client.changes import Filter
+    from memberflow.client.changes import Filter, PastChange
 
 
 @app.command(
@@ -20,14 +20,14 @@ if TYPE_CHECKING:
 )
 def changes(
     cluster: Cluster,
-    limit: Annotated[int, typer.Option("--limit", metavar="N", min=1, help="How many, the latest first.")] = 20,
+    limit: Annotated[int, typer.Option("--limit", metavar="N", min=1, help="Maximum number of changes to list.")] = 20,
     operation: Annotated[
         Literal["join", "remove", "replace", "apply"] | None,
-        typer.Option("--operation", metavar="OPERATION", help="Only join, remove, replace or apply."),
+        typer.Option("--operation", metavar="OPERATION", help="Filter by operation: join, remove, replace or apply."),
     ] = None,
     outcome: Annotated[
         list[str] | None,
-        typer.Option("--outcome", metavar="OUTCOME", help="Only changes with this outcome, as listed (repeatable)."),
+        typer.Option("--outcome", metavar="OUTCOME", help="Filter by outcome (repeatable)."),
     ] = None,
     since: Annotated[
         timedelta | None,
@@ -35,45 +35,69 @@ def changes(
             "--since",
             parser=read_duration,
             metavar="DURATION",
-            help="Only changes that began within this time by this machine's clock, as in 7d.",
+            help="List only changes started within this period, such as 7d.",
         ),
     ] = None,
     output: ListOutput = None,
     json: Json = False,
 ) -> None:
-    """List the running and past changes of a cluster: outcome, duration, who asked, and why it failed."""
+    """List a cluster's running and past changes, newest first."""
     from memberflow.client.changes import Filter
 
     run(_changes(cluster, Filter(limit, operation, tuple(outcome or ()), since)), json=json, output=output)
 
 
-async def _changes(cluster: str, wanted: Filter) -> int:
+async def _changes(cluster: str, change_filter: Filter) -> int:
     from dataclasses import asdict
 
-    from memberflow.cli.session import connected
-    from memberflow.cli.terminal import output_mode, print_stdout, print_structured, spinner
+    from memberflow.cli.session import connect_to_temporal
+    from memberflow.cli.terminal import print_stdout, print_structured, spinner
     from memberflow.client.changes import past_changes
     from memberflow.client.errors import DONE
     from memberflow.client.inspect import require_known_cluster
 
-    client, settings = await connected()
-    async with spinner(f"reading the changes of {cluster}"):
-        found = await past_changes(client, cluster, wanted)
-        if not found:
+    client, settings = await connect_to_temporal()
+    async with spinner(f"Listing the changes of {cluster}"):
+        matches = await past_changes(client, cluster, change_filter)
+        if not matches:
             await require_known_cluster(client, settings, cluster)
-    shown = {"cluster": cluster, "changes": [asdict(change) for change in found]}
-    if print_structured(shown, names=[change.workflow_id for change in found]):
-        return DONE
-    if not found:
-        print_stdout(f"Temporal knows no such change of {cluster}.")
-    for change in found:
-        began = change.began[5:16].replace("T", " ")
-        took = f" in {change.seconds:.0f} s" if change.seconds is not None else ""
-        by = f", asked by {change.by}" if change.by else ""
-        member = f"{change.member}: " if change.member else ""  # an apply has none
-        print_stdout(f"{began}  {change.operation:7}  {member}{change.outcome}{took}{by}", 13)
+    result = {"cluster": cluster, "changes": [asdict(change) for change in matches]}
+    if not print_structured(result, names=[change.workflow_id for change in matches]):
+        if matches:
+            _print_table(matches)
+        else:
+            print_stdout(f"No matching changes found for {cluster}.")
+    return DONE
+
+
+def _print_table(matches: list[PastChange]) -> None:
+    """Print one row per change, with the reason for a failure indented below it."""
+    from memberflow.cli.terminal import format_seconds, output_mode, print_stdout, table
+
+    columns = ["STARTED", "CHANGE", "OUTCOME", "DURATION", "REQUESTED BY"]
+    if output_mode.format == "wide":
+        columns += ["WORKFLOW ID", "RUN ID"]
+    rows = [
+        [
+            change.began[5:16].replace("T", " "),
+            _describe_request(change),
+            change.outcome,
+            "-" if change.seconds is None else format_seconds(change.seconds),
+            change.by or "-",
+            change.workflow_id,
+            change.run_id,
+        ][: len(columns)]
+        for change in matches
+    ]
+    header, *lines = table(columns, rows)
+    print(header)
+    for change, line in zip(matches, lines, strict=True):
+        print(line)
         if change.reason:
             print_stdout(f"{'':13}{change.reason}", 13)
-        if output_mode.format == "wide":
-            print_stdout(f"{'':13}{change.workflow_id} {change.run_id}", 13)
-    return DONE
+
+
+def _describe_request(change: PastChange) -> str:
+    if change.operation == "replace":
+        return f"replace {change.old_member or 'a member'} with {change.member}"
+    return f"{change.operation} {change.old_member or change.member}".rstrip()  # an apply has no member

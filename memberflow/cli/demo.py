@@ -1,4 +1,4 @@
-"""memberflow demo"""
+"""The `memberflow demo` command."""
 
 from __future__ import annotations
 
@@ -18,26 +18,29 @@ if TYPE_CHECKING:
     from memberflow.client.change_status import ChangeStatus
     from memberflow.local.demo import Demo
     from memberflow.messages.outcomes import Outcome
+    from memberflow.settings import Settings
 
 
 @app.command(rich_help_panel=SET_UP, epilog=examples("memberflow demo", "memberflow demo --keep"))
 def demo(
-    keep: Annotated[bool, typer.Option("--keep", help="Leave everything running until Ctrl-C.")] = False,
+    keep: Annotated[
+        bool, typer.Option("--keep", help="Keep the cluster and the Temporal UI running until Ctrl-C.")
+    ] = False,
     output: Output = None,
     json: Json = False,
 ) -> None:
-    """Show a join on this machine, with real etcd members: the answer to its promote is lost."""
+    """Demonstrate a join that survives a lost response, on a local cluster."""
     run(_demo(keep), json=json, output=output)
 
 
-async def _demo(keep: bool) -> int:  # noqa: FBT001  (an option)
-    """Returns DONE when the demo went as it should."""
+async def _demo(keep: bool) -> int:  # noqa: FBT001  (a command-line option)
+    """Run the demo, and return DONE if the learner was promoted exactly once."""
     import asyncio
     import tempfile
-    import time
     from contextlib import ExitStack
     from pathlib import Path
 
+    from memberflow.cli.session import connect_with_worker
     from memberflow.client.errors import DONE, FAILED, CommandError
     from memberflow.local.binary import find_etcd
     from memberflow.local.demo import start_demo
@@ -45,96 +48,124 @@ async def _demo(keep: bool) -> int:  # noqa: FBT001  (an option)
     from memberflow.membership.errors import MemberflowError
     from memberflow.settings import cache_dir
 
-    with ExitStack() as ending:
-        ending.callback(print_stderr, "Everything that was started has been stopped.")
-        folder = Path(ending.enter_context(tempfile.TemporaryDirectory(prefix="memberflow-demo-")))
+    with ExitStack() as cleanup:
+        cleanup.callback(print_stderr, "Stopped all demo processes.")
+        directory = Path(cleanup.enter_context(tempfile.TemporaryDirectory(prefix="memberflow-demo-")))
         try:
             binary = await asyncio.to_thread(find_etcd, cache_dir(), print_stderr)
-            started = time.monotonic()
-            scene = await start_demo(binary, folder, ending, print_stderr)
-            end = await _join(scene)
-            good = await _tell(scene, end)
-            print_stderr(f"This took {time.monotonic() - started:.0f} s.")
+            environment = await start_demo(binary, directory, cleanup, print_stderr)
+            environment.background.use()
+            client, settings = await connect_with_worker()
+            await environment.wait_until_reconfigurable()
+            outcome = await _join(client, settings, environment)
+            succeeded = await _report(client, environment, outcome)
             if keep:
-                _how_to_look(scene, folder, end)
+                _print_exploration_tips(environment, directory, outcome)
                 await asyncio.Event().wait()
         except MemberflowError as error:
-            raise CommandError(FAILED, str(error), error.hint) from error
+            raise CommandError(FAILED, str(error), error.hint, reason_code=error.name) from error
         finally:
             ignore_interrupts()
-        print_stderr("To look at it in Temporal's UI: `memberflow demo --keep`")
-    return DONE if good else FAILED
+        print_stderr("To see the workflow in the Temporal UI, run `memberflow demo --keep`.")
+    return DONE if succeeded else FAILED
 
 
-async def _join(scene: Demo) -> Outcome:
-    """Requests the join, and starts the new member with the handover, as a provisioning system would."""
+async def _join(client: Client, settings: Settings, environment: Demo) -> Outcome:
+    """Request the join, and start the new member with its member env, as a provisioning system would."""
     import asyncio
 
+    from memberflow.cli.progress import ProgressDisplay
     from memberflow.cli.run_change import describe_outcome, follow_on_terminal
-    from memberflow.cli.session import with_worker
     from memberflow.client.change_status import read_member_env
     from memberflow.client.connect import caller
     from memberflow.client.start import start
-    from memberflow.local.demo import CLUSTER, NEW
+    from memberflow.local.demo import CLUSTER, NEW_MEMBER
     from memberflow.local.etcd_cluster import LocalFailure
+    from memberflow.membership.codes import Code
     from memberflow.messages.requests import JoinRequest
 
-    new = scene.members[-1]
-    scene.background.use()
-    client, settings = await with_worker()
-    print_stderr(f"3. `memberflow join {CLUSTER} {NEW} --peer-url {new.peer_url}`")
-    request = JoinRequest(cluster=CLUSTER, name=NEW, peer_urls=(new.peer_url,), requested_by=caller())
+    member = environment.members[-1]
+    print_stderr(f"\n$ memberflow join {CLUSTER} {NEW_MEMBER} --peer-url {member.peer_url}")
+    request = JoinRequest(cluster=CLUSTER, name=NEW_MEMBER, peer_urls=(member.peer_url,), requested_by=caller())
     handle, _ = await start(client, settings, request)
-    serving: list[asyncio.Task[None]] = []
+    startup: asyncio.Task[None] | None = None
 
-    async def start_member(client: Client, seen: ChangeStatus) -> None:
-        member_env = None if serving or seen.end else await read_member_env(client, seen)
-        if member_env:
-            print_stderr(f"4. {NEW} is added as a learner. Its process starts with the ETCD_* values of this join.")
-            new.start(member_env.env())
-            serving.append(asyncio.create_task(asyncio.to_thread(new.wait_until_serving)))
-        if serving and serving[0].done():
-            serving[0].result()  # raises when the new member's process did not come up
+    async def start_member(client: Client, status: ChangeStatus) -> str | None:
+        nonlocal startup
+        if startup and startup.done():
+            startup.result()  # raises if the new member failed to start
+        if startup or status.end or not status.has_added or not (member_env := await read_member_env(client, status)):
+            return None
+        member.start(member_env.env())
+        startup = asyncio.create_task(asyncio.to_thread(member.wait_until_serving))
+        return f"The demo starts {NEW_MEMBER}, as your provisioning system would."
 
-    seen = await follow_on_terminal(client, handle, look=start_member)
-    end = seen.end if seen else None
-    if end is None or end.outcome != "promoted":
-        raise LocalFailure(describe_outcome(end) if end else "Temporal does not answer any more")
-    return end
+    display = ProgressDisplay(from_start=True, hidden_waits=[Code.RETRYING])
+    status = await follow_on_terminal(client, handle, display, on_status=start_member)
+    outcome = status.end if status else None
+    if outcome is None or outcome.outcome != "promoted":
+        raise LocalFailure(describe_outcome(outcome) if outcome else "Temporal stopped responding")
+    print_stderr(describe_outcome(outcome))
+    for warning in outcome.warnings:
+        if warning not in display.printed_warnings:
+            print_stderr(f"Warning: {warning}")
+    return outcome
 
 
-async def _tell(scene: Demo, end: Outcome) -> bool:
-    """Prints the result as the relays, etcd's own metrics and Temporal saw it. Returns True when all agree."""
+async def _report(client: Client, environment: Demo, outcome: Outcome) -> bool:
+    """Print the evidence from the proxies, the workflow history and etcd's metrics. Return whether it all agrees."""
     import asyncio
 
-    from memberflow.local.demo import NEW
+    from memberflow.cli.terminal import pluralize
     from memberflow.local.etcd_cluster import promotes
 
-    calls = scene.relays.calls()
-    lost = calls.count("lost")
-    successes, failures = await asyncio.to_thread(promotes, [m.client_url for m in scene.members])
-    print_stderr(f"5. {NEW} is a voter: {', '.join(end.voters)} ({end.seconds['total']:.1f} s).")
-    print_stderr(f"   The relays saw {len(calls)} promote call, and lost {lost} answer.")
-    print_stderr(f"   etcd counts {successes} successful promote and {failures} failed ones.")
-    for warning in end.warnings:
-        print_stderr(f"   memberflow noticed: {warning}.")
-    good = len(end.voters) == 4 and len(calls) == lost == successes == 1 and not failures
-    seen = {"promote_calls": len(calls), "responses_lost": lost, "promote_failures": failures}
-    print_structured({**end.model_dump(mode="json", exclude_none=True), **seen, "ok": good})
-    return good
+    requests = environment.proxies.requests()
+    lost = requests.count("lost")
+    status_check = await _status_check_after_promotion(client, outcome)
+    successes, failures = await asyncio.to_thread(promotes, [member.client_url for member in environment.members])
+    print_stderr("\nWhat happened:")
+    print_stderr(f"  1. The worker sent {pluralize(len(requests), 'MemberPromote request')}.", 5)
+    print_stderr(f"  2. The proxy dropped {pluralize(lost, 'response')}.", 5)
+    if status_check is None:
+        print_stderr("  3. The workflow history has no check_status activity after promote_learner.", 5)
+    else:
+        print_stderr("  3. Instead of retrying blindly, the workflow ran the check_status activity:", 5)
+        print_stderr(f'     "{status_check}"', 5)
+    print_stderr(
+        f"  4. etcd's own metrics count {pluralize(successes, 'promotion')} and {failures} failed attempts.\n", 5
+    )
+    promoted_once = len(requests) == lost == successes == 1 and not failures
+    succeeded = len(outcome.voters) == 4 and promoted_once and status_check is not None
+    counts = {"promote_calls": len(requests), "responses_lost": lost, "promote_failures": failures}
+    print_structured({**outcome.model_dump(mode="json", exclude_none=True), **counts, "ok": succeeded})
+    return succeeded
 
 
-def _how_to_look(scene: Demo, folder: Path, end: Outcome) -> None:
+async def _status_check_after_promotion(client: Client, outcome: Outcome) -> str | None:
+    """Return the summary of the first `check_status` after `promote_learner` in the history. None if there is none."""
+    history = await client.get_workflow_handle(outcome.workflow_id, run_id=outcome.run_id).fetch_history()
+    after_promotion = False
+    for event in history.events:
+        activity = event.activity_task_scheduled_event_attributes.activity_type.name
+        if activity == "promote_learner":
+            after_promotion = True
+        elif activity == "check_status" and after_promotion:
+            if not event.user_metadata.HasField("summary"):
+                return activity
+            return str((await client.data_converter.decode([event.user_metadata.summary]))[0])
+    return None
+
+
+def _print_exploration_tips(environment: Demo, directory: Path, outcome: Outcome) -> None:
     from shlex import quote
 
     from memberflow.cli.session import describe_ui_address
-    from memberflow.local.demo import CLUSTER, NEW
+    from memberflow.local.demo import CLUSTER, NEW_MEMBER
 
-    page = f"/namespaces/default/workflows/{end.workflow_id}/{end.run_id}/history"
-    print_stderr("Everything is left running.")
-    print_stderr(describe_ui_address(scene.background, page))
-    print_stderr("In another terminal:")
-    print_stderr(f"  export TEMPORAL_ADDRESS={quote(scene.background.info['address'])}")
+    page = f"/namespaces/default/workflows/{outcome.workflow_id}/{outcome.run_id}/history"
+    print_stderr(describe_ui_address(environment.background, page))
+    print_stderr("The demo is still running. In another terminal, try:")
+    print_stderr(f"  export TEMPORAL_ADDRESS={quote(environment.background.info['address'])}")
     print_stderr(f"  memberflow status {CLUSTER}")
-    print_stderr(f"  memberflow watch {CLUSTER} {NEW}")
-    print_stderr(f"Logs are in {folder}. Ctrl-C stops everything.")
+    print_stderr(f"  memberflow watch {CLUSTER} {NEW_MEMBER}")
+    print_stderr(f"Logs are in {directory}. Press Ctrl-C to stop.")

@@ -1,4 +1,4 @@
-"""The option --dry-run: what a change would do, or why not. It starts nothing."""
+"""The --dry-run option: report what a change would do, or why it would be refused, without starting it."""
 
 from __future__ import annotations
 
@@ -7,8 +7,8 @@ from dataclasses import asdict
 
 from temporalio.client import Client
 
-from memberflow.cli.session import with_worker
-from memberflow.cli.terminal import print_findings, print_stdout, print_structured, spinner
+from memberflow.cli.session import connect_with_worker
+from memberflow.cli.terminal import pluralize, print_findings, print_hint, print_stdout, print_structured, spinner
 from memberflow.client.errors import DONE, REFUSED
 from memberflow.client.inspect import run_inspection
 from memberflow.membership.checks import Check, refusal
@@ -16,88 +16,116 @@ from memberflow.messages.apply import ApplyPlan, ApplyRequest
 from memberflow.messages.requests import ChangeRequest, Plan, PlanRequest
 from memberflow.settings import Settings
 
-_CAN = {
-    "join": "{name} can join {cluster}",
-    "remove": "{name} can leave {cluster}",
-    "replace": "{name} can replace {old} in {cluster}",
+_ACTIONS = {
+    "join": "Would add {name} to {cluster}",
+    "remove": "Would remove {name} from {cluster}",
+    "replace": "Would replace {old} with {name} in {cluster}",
 }
-_WORDS = {"ok": "fine", "warn": "warning", "wait": "waits", "refuse": "refused"}
+_VERDICT_LABELS = {"ok": "ok", "warn": "warning", "wait": "waiting", "refuse": "refused"}
 
 
-async def plan_change(request: ChangeRequest, *, verbose: bool) -> int:
+async def dry_run_change(request: ChangeRequest, *, verbose: bool) -> int:
     """
-    Prints whether a change would run, and its unusual checks.
+    Print whether a change would run, followed by the checks that did not pass.
 
-    Returns DONE when it would run, now or after a wait. Returns REFUSED when it would be refused.
+    Return DONE if it would run, immediately or after a wait, and REFUSED otherwise.
     """
-    client, settings = await with_worker()
-    async with spinner(f"asking a worker about {request.cluster}"):
-        plan = await ask_plan(client, settings, request)
-    if not print_structured({**asdict(plan), "checks": _shown(plan.checks), "verdict": _verdict(plan.checks) or "go"}):
-        found = {check.name: check.verdict.message for check in plan.checks}
-        can = _CAN[request.operation].format(name=request.subject, old=request.leaving, cluster=request.cluster)
-        done = next((found[name] for name in ("old member", "removal", "join", "member") if name in found), can)
-        _print(f"{can} now: {found['spare']}" if "spare" in found else done, plan.checks, verbose=verbose)
-    return _code(plan.checks)
+    client, settings = await connect_with_worker()
+    async with spinner("Running preflight checks"):
+        plan = await fetch_change_plan(client, settings, request)
+    verdict = _blocking_verdict(plan.checks) or "go"
+    if not print_structured({**asdict(plan), "checks": _checks_to_json(plan.checks), "verdict": verdict}):
+        messages = {check.name: check.verdict.message for check in plan.checks}
+        action = _ACTIONS[request.operation].format(name=request.subject, old=request.leaving, cluster=request.cluster)
+        if "failure tolerance" in messages:
+            headline = f"{action}: {messages['failure tolerance']}"
+        else:  # the set of voters stays the same, and one of these checks explains why
+            names = ("old member", "removal", "join", "member")
+            headline = next((messages[name] for name in names if name in messages), action)
+        _print_report(headline, plan.checks, verbose=verbose)
+    return _exit_code(plan.checks)
 
 
-async def plan_apply(request: ApplyRequest, *, verbose: bool) -> int:
-    """As `plan_change`, for an apply. Its first change is also checked by itself: another one may have the turn."""
-    client, settings = await with_worker()
-    async with spinner(f"asking a worker about {request.cluster}"):
-        plan: ApplyPlan = await run_inspection(
-            client, settings, "PlanApply", lambda: ApplyPlan, request, cluster=request.cluster
-        )
-        first: tuple[Check, ...] = ()
-        if plan.steps and _verdict(plan.checks) != "refuse":
-            first = (await ask_plan(client, settings, request.change(plan.steps[0]))).checks
-    checks = (*plan.checks, *(check for check in first if check not in plan.checks))
-    verdict = _verdict(checks) or ("go" if plan.steps else "no-changes")
-    shown = {"checks": _shown(plan.checks), "first": _shown(first), "verdict": verdict}
-    if print_structured({**asdict(plan), **shown}):
-        return _code(checks)
-    needs = (
-        f"{request.cluster} needs {len(plan.steps)} change{'s' * (len(plan.steps) > 1)} to have the members of the list"
-    )
-    _print(needs if plan.steps else f"{request.cluster} has the members of the list already", checks, verbose=verbose)
-    for number, step in enumerate(plan.steps, 1):
-        print_stdout(f"  {number}. {step.what}{f': {step.why}' if step.why else ''}", 5)
-    return _code(checks)
+async def dry_run_apply(request: ApplyRequest, *, verbose: bool) -> int:
+    """Print the plan of an apply. Return the same exit codes as `dry_run_change`."""
+    client, settings = await connect_with_worker()
+    async with spinner("Running preflight checks"):
+        plan = await fetch_apply_plan(client, settings, request)
+        first_checks = await check_first_change(client, settings, request, plan)
+    checks = (*plan.checks, *(check for check in first_checks if check not in plan.checks))
+    verdict = _blocking_verdict(checks) or ("go" if plan.steps else "no-changes")
+    fields = {"checks": _checks_to_json(plan.checks), "first": _checks_to_json(first_checks), "verdict": verdict}
+    if not print_structured({**asdict(plan), **fields}):
+        headline = f"No changes: {request.cluster} already has the desired members"
+        if plan.steps:
+            headline = f"Would apply {pluralize(len(plan.steps), 'change')} to {request.cluster}"
+        _print_report(headline, checks, verbose=verbose)
+        if plan.steps:
+            print_stdout("Plan:")
+        for line in format_plan(plan):
+            print_stdout(line, 5)
+    return _exit_code(checks)
 
 
-async def ask_plan(client: Client, settings: Settings, request: ChangeRequest) -> Plan:
-    """The preflight of a change, by a worker. Raises CommandError where there is no answer."""
-    sent = PlanRequest(operation=request.operation, request=request.model_dump(mode="json"))
-    return await run_inspection(client, settings, "PlanChange", lambda: Plan, sent, cluster=request.cluster)
+def format_plan(plan: ApplyPlan) -> list[str]:
+    """Return a numbered line for each change in the plan."""
+    return [f"  {n}. {step.what}{f': {step.why}' if step.why else ''}" for n, step in enumerate(plan.steps, 1)]
 
 
-def _verdict(checks: Sequence[Check]) -> str:
-    """refuse or wait. Empty: the change would run now."""
-    return next((verdict for verdict in ("refuse", "wait") if any(c.verdict.kind == verdict for c in checks)), "")
+async def fetch_change_plan(client: Client, settings: Settings, request: ChangeRequest) -> Plan:
+    """Have a worker run the preflight checks of a change. Raises CommandError if it cannot."""
+    plan_request = PlanRequest(operation=request.operation, request=request.model_dump(mode="json"))
+    return await run_inspection(client, settings, "PlanChange", lambda: Plan, plan_request, cluster=request.cluster)
 
 
-def _shown(checks: Sequence[Check]) -> list[dict[str, str]]:
-    """The checks for another program."""
-    named = [(check.name, check.verdict) for check in checks]
+async def fetch_apply_plan(client: Client, settings: Settings, request: ApplyRequest) -> ApplyPlan:
+    """Have a worker compare the cluster with the desired members. Raises CommandError if it cannot."""
+    return await run_inspection(client, settings, "PlanApply", lambda: ApplyPlan, request, cluster=request.cluster)
+
+
+async def check_first_change(
+    client: Client, settings: Settings, request: ApplyRequest, plan: ApplyPlan
+) -> tuple[Check, ...]:
+    """Return the preflight checks of the plan's first change, which show, for example, that it would be queued."""
+    if not plan.steps or refusal(plan.checks):
+        return ()
+    return (await fetch_change_plan(client, settings, request.change(plan.steps[0]))).checks
+
+
+def _blocking_verdict(checks: Sequence[Check]) -> str | None:
+    """Return "refuse" or "wait", or None if the change would run immediately."""
+    return next((kind for kind in ("refuse", "wait") if any(check.verdict.kind == kind for check in checks)), None)
+
+
+def _checks_to_json(checks: Sequence[Check]) -> list[dict[str, str]]:
     return [
-        {"name": name, "verdict": v.kind, "reason": v.message, "hint": v.hint, "failure": v.code} for name, v in named
+        {
+            "name": check.name,
+            "verdict": check.verdict.kind,
+            "code": check.verdict.code,
+            "reason": check.verdict.message,
+            "hint": check.verdict.hint,
+            "failure": check.verdict.code if check.verdict.kind == "refuse" else "",
+        }
+        for check in checks
     ]
 
 
-def _code(checks: Sequence[Check]) -> int:
-    return REFUSED if _verdict(checks) == "refuse" else DONE
+def _exit_code(checks: Sequence[Check]) -> int:
+    return REFUSED if refusal(checks) else DONE
 
 
-def _print(good: str, checks: Sequence[Check], *, verbose: bool) -> None:
-    """The answer, the next step, and the checks that are not fine. `good`: the answer where nothing is in the way."""
-    decisive = next((check for check in checks if check.verdict.kind == _verdict(checks)), None)
+def _print_report(headline: str, checks: Sequence[Check], *, verbose: bool) -> None:
+    """Print the check that blocks the change, or `headline` if none does, and then the remaining checks."""
+    blocking = next((check for check in checks if check.verdict.kind == _blocking_verdict(checks)), None)
     if refused := refusal(checks):
-        print_stdout(f"Refused: {refused}.")
-        if refused.hint:
-            print_stdout(f"Next: {refused.hint}")
+        print_stdout(f"Would be refused: {refused}.")
+        print_hint(refused.hint, to_stdout=True)
     else:
-        print_stdout(f"It would wait first: {decisive.verdict.message}." if decisive else f"{good}.")
-    others = [
-        (_WORDS[c.verdict.kind], f"{c.name}: {c.verdict.message}", c.verdict.hint) for c in checks if c is not decisive
+        print_stdout(f"Would wait: {blocking.verdict.message}." if blocking else f"{headline}.")
+    findings = [
+        (_VERDICT_LABELS[check.verdict.kind], f"{check.name}: {check.verdict.message}", check.verdict.hint)
+        for check in checks
+        if check is not blocking
     ]
-    print_findings(others, verbose=verbose)
+    print_findings(findings, verbose=verbose)

@@ -1,4 +1,4 @@
-"""memberflow env"""
+"""The `memberflow env` command."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from memberflow.cli.options import Cluster, Json
 if TYPE_CHECKING:
     from memberflow.membership.model import MemberEnv
 
-_KUBEADM = """\
+_KUBEADM_HEADER = """\
 apiVersion: kubeadm.k8s.io/v1beta4
 kind: ClusterConfiguration
 etcd:
@@ -31,32 +31,41 @@ def env(
     cluster: Cluster,
     name: Annotated[
         str,
-        typer.Argument(metavar="NAME", help="The new member's name."),
+        typer.Argument(metavar="NAME", help="Name of the new member."),
     ],
     operation: Annotated[
-        str | None, typer.Option("--operation", metavar="OPERATION", help="join or replace, if the name fits both.")
+        str | None,
+        typer.Option("--operation", metavar="OPERATION", help="Select join or replace if NAME matches both."),
     ] = None,
     env_file: Annotated[
         Path | None,
-        typer.Option("--env-file", metavar="FILE", help="Write them here instead, all of them or nothing."),
+        typer.Option(
+            "--env-file", metavar="FILE", help="Write the variables to FILE atomically instead of printing them."
+        ),
     ] = None,
     output: Annotated[
         Literal["json", "flags", "kubeadm"] | None,
-        typer.Option("-o", "--output", metavar="json|flags|kubeadm", help="Format of the answer (kubeadm: v1beta4)."),
+        typer.Option(
+            "-o",
+            "--output",
+            metavar="json|flags|kubeadm",
+            help="Output format. 'kubeadm' prints a v1beta4 ClusterConfiguration.",
+        ),
     ] = None,
     json: Json = False,
 ) -> None:
     """
-    Print the ETCD_* values with which a new member must be started.
+    Print the ETCD_* variables for a new member's first start.
 
-    Exit code 1 when there are none, or when the join was rolled back: a boot script never starts with dead values.
+    Exits with code 1 if the member has not been added or the join was rolled back, so that a boot script never starts
+    etcd with stale variables.
     """
     run(_env(cluster, name, operation, env_file), json=json, output=output)
 
 
 async def _env(cluster: str, name: str, operation: str | None, file: Path | None) -> int:
     from memberflow.cli.member_env import check_writable
-    from memberflow.cli.session import connected
+    from memberflow.cli.session import connect_to_temporal
     from memberflow.cli.terminal import output_mode, print_stderr, spinner
     from memberflow.client.change_status import read_change_status, read_member_env
     from memberflow.client.changes import find_change
@@ -66,55 +75,53 @@ async def _env(cluster: str, name: str, operation: str | None, file: Path | None
 
     if file:
         check_writable(file)
-    client, settings = await connected()
-    async with spinner(f"looking for the change of {name}"):
+    client, settings = await connect_to_temporal()
+    async with spinner(f"Looking up the change for {name}"):
         run = await find_change(client, cluster, name, operation, operations=("join", "replace"))
         verify_workflow_identity(run, settings)
-        seen = await read_change_status(client, client.get_workflow_handle(run.workflow_id))
-        member_env = await read_member_env(client, seen)
-    if seen.end and seen.end.outcome == "refused":
-        message = f"{describe_change(run.workflow_id)} was refused, so there are no values: {seen.end.why}"
-        raise CommandError(FAILED, message, f"`memberflow status {cluster}` shows the members")
-    if seen.member_env_invalid_reason:
-        hint = "run the join or replace again for new values"
-        raise CommandError(
-            FAILED,
-            f"{describe_change(run.workflow_id)} {seen.member_env_invalid_reason}: its values must not be used",
-            hint,
-        )
-    if member_env is None and seen.end:
-        message = f"{name} votes in {cluster}, but could not be verified, so there are no values for it"
-        hint = "start the member with its own data directory and run the join again. If its data is lost, replace it"
+        status = await read_change_status(client, client.get_workflow_handle(run.workflow_id))
+        member_env = await read_member_env(client, status)
+    change = describe_change(run.workflow_id)
+    if status.end and status.end.outcome == "refused":
+        message = f"no member env is available, because {change} was refused: {status.end.why}"
+        hint = f"check the members: `memberflow status {cluster}`"
+        raise CommandError(FAILED, message, hint, reason_code=status.end.why.code)
+    if status.member_env_invalid_reason:
+        message = f"the member env must not be used, because {change} {status.member_env_invalid_reason}"
+        raise CommandError(FAILED, message, "run the join or replacement again to get a new one")
+    if member_env is None and status.end:
+        message = f"no member env is available: {name} is already a voter in {cluster}, but could not be verified"
+        hint = "start it with its existing data directory and run the join again, or replace it if its data is lost"
         raise CommandError(FAILED, message, hint)
     if member_env is None:
-        message = f"there are no values yet: {name} is not added to {cluster}"
-        raise CommandError(FAILED, message, f"`memberflow watch {cluster} {name}` shows why")
-    more = seen.view.flags if seen.view else ()
+        message = f"no member env is available yet: {name} has not been added to {cluster}"
+        raise CommandError(FAILED, message, f"see what the change is waiting for: `memberflow watch {cluster} {name}`")
+    extra_flags = status.view.flags if status.view else ()
     if file:
         from memberflow.local.files import write_atomically
 
-        write_atomically(file, _as_text(member_env, more).encode(), 0o644)
+        write_atomically(file, _format_member_env(member_env, extra_flags).encode(), 0o644)
     else:
-        print(_as_text(member_env, more), end="")
-    if more and output_mode.format != "flags":
-        print_stderr(f"It also needs {' '.join(more)}")
+        print(_format_member_env(member_env, extra_flags), end="")
+    if extra_flags and output_mode.format != "flags":
+        print_stderr(f"Note: the new member also needs {' '.join(extra_flags)}")
     return DONE
 
 
-def _as_text(member_env: MemberEnv, more: tuple[str, ...]) -> str:
-    """The values in the format that the caller asked for. `more`: flags that the new member needs beside them."""
+def _format_member_env(member_env: MemberEnv, extra_flags: tuple[str, ...]) -> str:
+    """Format the member env as requested by --output. Only `-o flags` includes `extra_flags`."""
     import json
 
-    from memberflow.cli.member_env import as_text
+    from memberflow.cli.member_env import format_env_file
     from memberflow.cli.terminal import output_mode
 
-    values = member_env.env()
-    flags = {key.removeprefix("ETCD_").lower().replace("_", "-"): value for key, value in values.items()}
+    variables = member_env.env()
+    flags = {key.removeprefix("ETCD_").lower().replace("_", "-"): value for key, value in variables.items()}
     if output_mode.format == "json":
-        return f"{json.dumps(values)}\n"
+        return f"{json.dumps(variables)}\n"
     if output_mode.format == "flags":
-        return " ".join((*(f"--{flag}={value}" for flag, value in flags.items()), *more)) + "\n"
+        return " ".join((*(f"--{flag}={value}" for flag, value in flags.items()), *extra_flags)) + "\n"
     if output_mode.format == "kubeadm":
         rows = (f'    - name: {flag}\n      value: "{value}"' for flag, value in flags.items())
-        return "\n".join((_KUBEADM, *rows, ""))
-    return as_text(member_env)
+        return "\n".join((_KUBEADM_HEADER, *rows, ""))
+    return format_env_file(member_env)

@@ -1,4 +1,4 @@
-"""The ETCD_* values with which new members are started: written to files, or named for a person."""
+"""Deliver the member env (the ETCD_* variables for a new member's first start) to files or to the operator."""
 
 from __future__ import annotations
 
@@ -20,105 +20,116 @@ from memberflow.messages.views import ChangeView
 
 @dataclass
 class MemberEnvWriter:
-    """Gives out the handover of each new member, as soon as it is known and whenever it changes."""
+    """Writes each new member's env file as soon as its member env is known, and again whenever that changes."""
 
-    #: The file for each member. Other members have none, whatever an answer says.
+    #: The env file of each member, by name. No other file is written, whatever a workflow returns.
     files: dict[str, Path] = field(default_factory=dict)
-    #: The values in the files, by member.
-    given: dict[str, MemberEnv] = field(default_factory=dict)
-    #: Members whose values a person was told of.
-    _told: set[str] = field(default_factory=set)
-    #: The view of the change when its values were last read. They are read again when the view has changed.
-    _asked: ChangeView | None = None
+    #: The current contents of the files, by member name.
+    written: dict[str, MemberEnv] = field(default_factory=dict)
+    #: The members for which start instructions have been printed.
+    _announced: set[str] = field(default_factory=set)
+    #: The change's view when the member env was last queried. The query is repeated when the view changes.
+    _queried_view: ChangeView | None = None
 
     def __post_init__(self) -> None:
-        """Raises CommandError with USAGE when a file could not be written."""
+        """Raise CommandError with USAGE if any of the files is not writable."""
         for path in self.files.values():
             check_writable(path)
 
-    async def give(self, client: Client, seen: ChangeStatus) -> None:
-        """Writes the file of the member that joins now, or says where its values are."""
-        change = seen.running or seen
-        cluster, _, name = parse_change_id(change.run.workflow_id)
-        if name in self.files and (change.end or (change.has_added and change.view is not self._asked)):
-            self._asked = change.view
-            await self._renew(client, change)
-        if _waits_for_start(change) and name not in self._told:
-            self._told.add(name)
-            has_file = name in self.given
-            values = f"{self.files[name]} has" if has_file else f"`memberflow env {cluster} {name}` prints"
-            flags = "".join(f". It also needs `{flag}`" for flag in (change.view.flags if change.view else ()))
-            print_stderr(f"{name} is added. {values} the values for its first start{flags}")
+    async def update(self, client: Client, status: ChangeStatus) -> str | None:
+        """
+        Write the env file of the member that is joining, if it has one.
 
-    async def _renew(self, client: Client, change: ChangeStatus) -> None:
+        Return instructions for starting the member the first time that the change waits for it, and None otherwise.
+        """
+        change = status.running or status
+        cluster, _, name = parse_change_id(change.run.workflow_id)
+        if name in self.files and (change.end or (change.has_added and change.view is not self._queried_view)):
+            self._queried_view = change.view
+            await self._refresh_file(client, change)
+        if not _is_waiting_for_start(change) or name in self._announced:
+            return None
+        self._announced.add(name)
+        flags = "".join(f" It also needs `{flag}`." for flag in _required_flags(change))
+        if name in self.written:
+            return f"Wrote {self.files[name]}. Start etcd on the new machine with these variables.{flags}"
+        return f"Start etcd on the new machine with the variables from `memberflow env {cluster} {name}`.{flags}"
+
+    async def _refresh_file(self, client: Client, change: ChangeStatus) -> None:
         cluster, _, name = parse_change_id(change.run.workflow_id)
         try:
-            found = await read_member_env(client, change)
+            member_env = await read_member_env(client, change)
         except CommandError as error:
             if error.code == UNAVAILABLE:
-                self._asked = None  # the next look asks again
+                self._queried_view = None  # retry at the next poll
                 return
             raise
-        if found and found != self.given.get(name):
-            self.given[name] = found
-            _write(self.files[name], found, cluster)
+        if member_env and member_env != self.written.get(name):
+            self.written[name] = member_env
+            _write_env_file(self.files[name], member_env, cluster)
 
-    def is_added(self, seen: ChangeStatus, name: str) -> bool:
-        """Whether the new member may be started."""
-        change = seen.running or seen
-        is_its_own = parse_change_id(change.run.workflow_id)[2] == name
-        return is_its_own and change.has_added and (name in self.given or name not in self.files)
+    def is_added(self, status: ChangeStatus, name: str) -> bool:
+        """Return whether the named member can be started: it has been added, and its env file, if any, is written."""
+        change = status.running or status
+        is_joining = parse_change_id(change.run.workflow_id)[2] == name
+        return is_joining and change.has_added and (name in self.written or name not in self.files)
 
-    def outcome(self, seen: ChangeStatus, name: str) -> Outcome:
-        """The outcome for a caller that needs no more than this member's values, with the next step."""
-        change = seen.running or seen
+    def added_outcome(self, status: ChangeStatus, name: str) -> Outcome:
+        """Return the `added` outcome, for a caller that waits only until the member can be started."""
+        change = status.running or status
         cluster = parse_change_id(change.run.workflow_id)[0]
-        values = str(self.files.get(name, f"`memberflow env {cluster} {name}`"))
-        flags = "".join(f" and `{flag}`" for flag in (change.view.flags if change.view else ()))
-        start_it = f"start etcd on its machine with the values of {values}{flags}, then "
-        hint = f"{start_it}`memberflow watch {cluster} {name}`"
-        return outcome_so_far(change, "added").model_copy(update={"hint": hint, "reason": None})
+        source = self.files.get(name, f"`memberflow env {cluster} {name}`")
+        flags = "".join(f" and `{flag}`" for flag in _required_flags(change))
+        hint = (
+            f"start etcd on the new machine with the variables from {source}{flags}, then follow its progress: "
+            f"`memberflow watch {cluster} {name}`"
+        )
+        return outcome_so_far(change, "added").model_copy(update={"hint": hint, "reason": None, "wait_code": None})
 
     def warn_unwritten(self) -> None:
-        """Says which files were not written although the change went through."""
+        """Warn about each file that was not written although the change succeeded."""
         for name, path in self.files.items():
-            if name not in self.given:
-                print_stderr(f"{path} is left as it is: {name} votes already, and may have lost its data")
+            if name not in self.written:
+                print_stderr(f"Warning: did not write {path}: {name} is already a voter, and may have lost its data")
 
 
-def _waits_for_start(change: ChangeStatus) -> bool:
-    """Whether the added member has not started yet. A learner that an earlier join has left may run already."""
-    added = change.view is not None and change.view.stage == "sync"
-    return added and change.progress is not None and change.progress.phase == "not started"
+def _required_flags(change: ChangeStatus) -> tuple[str, ...]:
+    return change.view.flags if change.view else ()
 
 
-def as_text(member_env: MemberEnv) -> str:
-    """A line for each value, in the form that systemd's EnvironmentFile and shells read."""
+def _is_waiting_for_start(change: ChangeStatus) -> bool:
+    """Return whether the learner has yet to start. A learner left over from an earlier join may already be running."""
+    is_syncing = change.view is not None and change.view.stage == "sync"
+    return is_syncing and change.progress is not None and change.progress.phase == "not started"
+
+
+def format_env_file(member_env: MemberEnv) -> str:
+    """Return one KEY=value line per variable, which both shells and systemd's EnvironmentFile can read."""
     return "".join(f"{key}={value}\n" for key, value in member_env.env().items())
 
 
 def check_writable(path: Path) -> None:
-    """Raises CommandError with USAGE, and with the path, when no handover could be written there."""
+    """Raise CommandError with USAGE if an env file cannot be written to `path`."""
     if not path.parent.is_dir():
         raise CommandError(USAGE, f"no such directory: {path.parent}")
     if path.is_symlink() or (path.exists() and not path.is_file()):
-        raise CommandError(USAGE, f"{path} is there, and is no file")
+        raise CommandError(USAGE, f"{path} exists and is not a regular file")
     try:
         with NamedTemporaryFile(dir=path.parent):
             pass
     except OSError as error:
-        raise CommandError(USAGE, f"{path} can't be written: {error.strerror}") from None
+        raise CommandError(USAGE, f"cannot write {path}: {error.strerror}") from None
 
 
-def _write(path: Path, member_env: MemberEnv, cluster: str) -> None:
+def _write_env_file(path: Path, member_env: MemberEnv, cluster: str) -> None:
     """
-    Writes the handover in one step, so that a boot script never reads half of it.
+    Write the file atomically, so that a boot script never reads a partial one.
 
-    Raises CommandError with FAILED when the file cannot be written any more. The change goes on without it.
+    Raises CommandError with FAILED if the file is no longer writable. The change continues regardless.
     """
     try:
-        write_atomically(path, as_text(member_env).encode(), 0o644)
+        write_atomically(path, format_env_file(member_env).encode(), 0o644)
     except OSError as error:
-        text = f"{member_env.name} is added, but {path} can't be written: {error.strerror}"
-        hint = f"`memberflow env {cluster} {member_env.name}` prints the values. The change goes on"
-        raise CommandError(FAILED, text, hint) from None
+        message = f"added {member_env.name}, but cannot write {path}: {error.strerror}"
+        hint = f"the change continues; print the member env instead: `memberflow env {cluster} {member_env.name}`"
+        raise CommandError(FAILED, message, hint) from None

@@ -1,4 +1,4 @@
-"""memberflow remove"""
+"""The `memberflow remove` command."""
 
 from __future__ import annotations
 
@@ -36,14 +36,14 @@ def remove(
     json: Json = False,
 ) -> None:
     """
-    Remove a member, after moving leadership away from it.
+    Remove a member, moving leadership away from it first.
 
-    The removal is refused if the cluster would be less safe than its policy allows. To remove the
-    same member twice is a success, as long as Temporal remembers the first time. Scripts use --ignore-missing. A
-    removed member never joins again with its old data directory.
+    The removal is refused if it would violate the cluster's policy. Repeating a removal succeeds for as long as
+    Temporal retains the first one; in scripts, use --ignore-missing. A removed member cannot rejoin with its old data
+    directory.
     """
-    from memberflow.cli.dry_run import plan_change
-    from memberflow.cli.run_change import change
+    from memberflow.cli.dry_run import dry_run_change
+    from memberflow.cli.run_change import run_change
     from memberflow.client.start import make_request
     from memberflow.messages.requests import RemoveRequest
 
@@ -56,6 +56,6 @@ def remove(
         requested_by=requested_by,
     )
     if dry_run:
-        run(plan_change(request, verbose=verbose), json=json, output=output)
-    command = change(request, no_wait=no_wait, timeout=timeout)
+        run(dry_run_change(request, verbose=verbose), json=json, output=output)
+    command = run_change(request, no_wait=no_wait, timeout=timeout)
     run(command, json=json, output=output, attach=f"memberflow watch {cluster} {member}")

@@ -1,20 +1,29 @@
-"""Starts a change or an apply, follows it on the terminal, and prints how it ended."""
+"""Start a change or an apply, follow it on the terminal, and print its result."""
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
-from contextlib import aclosing
+from collections.abc import Awaitable, Callable, Collection
+from contextlib import aclosing, suppress
 from datetime import timedelta
 from pathlib import Path
 from typing import Any
 
 from temporalio.client import Client
+from temporalio.service import RPCError
 
-from memberflow.cli.app import begun, command_line_text
+from memberflow.cli.app import StartState, command_line_text, invocation
 from memberflow.cli.member_env import MemberEnvWriter
-from memberflow.cli.progress import Display, describe_progress
-from memberflow.cli.session import with_worker
-from memberflow.cli.terminal import print_stderr, print_stdout, print_structured, spinner
+from memberflow.cli.progress import ProgressDisplay, describe_progress
+from memberflow.cli.session import connect_with_worker
+from memberflow.cli.terminal import (
+    format_seconds,
+    pluralize,
+    print_hint,
+    print_stderr,
+    print_stdout,
+    print_structured,
+    spinner,
+)
 from memberflow.client.change_status import ChangeStatus, outcome_so_far, read_change_status
 from memberflow.client.errors import DONE, STILL_RUNNING, UNAVAILABLE, USAGE, CommandError
 from memberflow.client.follow import TemporalUnavailable, follow
@@ -27,25 +36,24 @@ from memberflow.messages.outcomes import Outcome
 from memberflow.messages.requests import ChangeRequest
 from memberflow.settings import Settings
 
-# How a change ended, or where it stands.
-_SENTENCES = {
-    "promoted": "{member} votes in {cluster}",
-    "already-voter": "{member} votes in {cluster} already",
-    "removed": "{member} has left {cluster}",
-    "already-removed": "{cluster} has no member {member}, so nothing is removed",
-    "replaced": "{member} votes in {cluster}, and the old member has left",
-    "applied": "{cluster} has the members of the list",
-    "no-changes": "{cluster} has the members of the list already",
-    "started": "{name} has started",
-    "added": "{member} is added to {cluster} as a {role}",
-    "rolled-back": "{name} is taken back",
-    "cancelled": "{name} is cancelled",
-    "refused": "Refused, nothing was changed",
-    "failed": "{name} has failed",
+#: Called after every poll. It may return a detail line for the step that adds the learner.
+StatusCallback = Callable[[Client, ChangeStatus], Awaitable[str | None]]
+
+_RESULTS = {
+    "promoted": "Added {member} to {cluster} as a voter",
+    "already-voter": "{member} is already a voter in {cluster}",
+    "removed": "Removed {old} from {cluster}",
+    "already-removed": "Nothing to remove: {member} is not a member of {cluster}",
+    "replaced": "Replaced {old} with {member} in {cluster}",
+    "applied": "Applied {changes} to {cluster}",
+    "no-changes": "No changes: {cluster} already has the desired members",
+    "started": "Started {change} in {cluster}",
+    "added": "Added {member} to {cluster} as a {role}",
 }
+_ERROR_OUTCOMES = ("refused", "rolled-back", "failed")
 
 
-async def change(
+async def run_change(
     request: ChangeRequest,
     *,
     no_wait: bool = False,
@@ -53,15 +61,19 @@ async def change(
     timeout: timedelta | None = None,
     env_file: Path | None = None,
 ) -> int:
-    """A command that makes a change, from its options to its exit code."""
+    """Run a join, removal or replacement with the given command-line options, and return the exit code."""
     if no_wait and (until or env_file):
-        raise CommandError(USAGE, "--no-wait returns before the handover is known", "use --until added instead")
-    files = {request.subject: env_file} if env_file else {}
-    env_writer = MemberEnvWriter(files)
-    until = request.subject if until else ""
-    connection = await with_worker("nothing was started")
+        message = "--no-wait cannot be combined with --until or --env-file: it returns before the member env is known"
+        raise CommandError(USAGE, message, "use --until added instead of --no-wait")
+    env_writer = MemberEnvWriter({request.subject: env_file} if env_file else {})
     return await start_and_follow(
-        connection, request, env_writer, command_line_text(), no_wait=no_wait, until=until, timeout=timeout
+        await connect_with_worker("nothing was started"),
+        request,
+        env_writer,
+        command_line_text(),
+        no_wait=no_wait,
+        until_added=request.subject if until else None,
+        timeout=timeout,
     )
 
 
@@ -69,135 +81,182 @@ async def start_and_follow(
     connection: tuple[Client, Settings],
     request: ChangeRequest | ApplyRequest,
     env_writer: MemberEnvWriter,
-    again: str,
+    attach_command: str,
     *,
     no_wait: bool = False,
-    until: str = "",
+    until_added: str | None = None,
     timeout: timedelta | None = None,
 ) -> int:
     """
-    Starts the change or attaches to it, follows it, and prints the result. Returns the exit code.
+    Start the change or attach to it, follow it, print the result, and return the exit code.
 
-    `connection`: as `with_worker` returns it.
-    `again`: the command to name when the wait ends early. It also writes the files that are still missing.
-    `until`: only until this new member may be started. Empty: to the end.
+    `attach_command` is suggested if the wait ends before every env file has been written. If `until_added` names a new
+    member, the wait ends as soon as that member can be started.
     """
     client, settings = connection
-    begun.has = None
-    async with spinner(f"starting: {request.summary}"):
-        handle, _ = await start(client, settings, request)
+    invocation.start_state = StartState.IN_DOUBT
+    async with spinner("Submitting the request"):
+        handle, attached = await start(client, settings, request)
     if no_wait:
-        return print_outcome(_started(await read_change_status(client, handle)), DONE)
+        return print_outcome(_pending_outcome(await read_change_status(client, handle)), DONE)
 
-    def enough(seen: ChangeStatus) -> bool:
-        return bool(until) and not seen.end and env_writer.is_added(seen, until)
+    def is_added(status: ChangeStatus) -> bool:
+        return until_added is not None and not status.end and env_writer.is_added(status, until_added)
 
-    seen = await follow_on_terminal(client, handle, timeout=timeout, look=env_writer.give, enough=enough)
-    if seen and enough(seen):
-        return print_outcome(env_writer.outcome(seen, until), DONE)
-    if seen and seen.end and seen.end.verified is False:
+    display = ProgressDisplay(from_start=not attached)
+    status = await follow_on_terminal(
+        client, handle, display, timeout=timeout, on_status=env_writer.update, stop_when=is_added
+    )
+    if status and until_added and is_added(status):
+        return print_outcome(env_writer.added_outcome(status, until_added), DONE, omit=display.printed_warnings)
+    if status and status.end and status.end.verified is False:
         env_writer.warn_unwritten()
-    return print_end(seen, again=again if env_writer.files.keys() - env_writer.given.keys() else "")
+    has_unwritten_files = env_writer.files.keys() - env_writer.written.keys()
+    return print_result(status, attach_command if has_unwritten_files else None, omit=display.printed_warnings)
 
 
 async def follow_on_terminal(
     client: Client,
     handle: Handle,
+    display: ProgressDisplay | None = None,
     *,
     timeout: timedelta | None = None,
-    look: Callable[[Client, ChangeStatus], Awaitable[None]] | None = None,
-    enough: Callable[[ChangeStatus], bool] = lambda _: False,
+    on_status: StatusCallback | None = None,
+    stop_when: Callable[[ChangeStatus], bool] = lambda _: False,
 ) -> ChangeStatus | None:
     """
-    Shows the change until it ends, is far `enough`, or the wait ends. `look` also gets every look.
+    Show the progress of a change until it ends, `stop_when` returns true, or `timeout` expires.
 
-    Returns the last look. None when Temporal never answered.
+    Return the last status, or None if Temporal never responded.
     """
-    last, begun.has = None, True
-    with Display() as display:
-        async with aclosing(follow(client, handle, timeout)) as sights:
-            async for seen in sights:
-                display.show(seen)
-                if isinstance(seen, TemporalUnavailable):
+    last: ChangeStatus | None = None
+    invocation.start_state = StartState.STARTED
+    with display or ProgressDisplay() as progress:
+        async with aclosing(follow(client, handle, timeout)) as statuses:
+            async for status in statuses:
+                if isinstance(status, TemporalUnavailable):
+                    progress.show(status)
                     continue
-                last = seen
-                if look:
-                    await look(client, seen)
-                if enough(seen):
+                if last and last.running:
+                    await _show_if_finished(client, progress, last.running, status.running)
+                last = status
+                progress.show(status, await on_status(client, status) if on_status else None)
+                if stop_when(status):
                     break
     return last
 
 
-def print_end(
-    seen: ChangeStatus | None, again: str = "", why: str = "The time is over, and the change is open: "
+async def _show_if_finished(
+    client: Client, display: ProgressDisplay, previous: ChangeStatus, current: ChangeStatus | None
+) -> None:
+    """Show the last steps of an apply's change that finished between two polls."""
+    if current is None or current.run.workflow_id != previous.run.workflow_id:
+        with suppress(RPCError, CommandError):  # the apply reports the result in any case
+            display.show(await read_change_status(client, client.get_workflow_handle(previous.run.workflow_id)))
+
+
+def print_result(
+    status: ChangeStatus | None,
+    attach_command: str | None = None,
+    *,
+    stopped_because: str = "Timed out waiting. The change is still running.",
+    omit: Collection[str] = (),
 ) -> int:
     """
-    Prints the end of a change, or its state when the wait ended. Returns the exit code.
+    Print the outcome of a change, or its current state if it is still running. Return the exit code.
 
-    `again`: the command that follows the change. Empty: `memberflow watch`. `why`: why the wait ended.
-    Raises CommandError with UNAVAILABLE for no look: Temporal never answered.
+    `attach_command` defaults to `memberflow watch`. Warnings in `omit` are left out of text output. Raises CommandError
+    with UNAVAILABLE if `status` is None, which means that Temporal never responded.
     """
-    if seen is None:
-        raise CommandError(UNAVAILABLE, "Temporal did not answer before the wait ended", "the change goes on")
-    if seen.end:
-        return print_outcome(seen.end, exit_code(seen.end))
-    return print_outcome(_started(seen, again), STILL_RUNNING, place=f"{why}{describe_progress(seen)}")
+    if status is None:
+        message = "Temporal did not respond before the timeout"
+        raise CommandError(UNAVAILABLE, message, "the change continues; run the same command again to attach to it")
+    if status.end:
+        return print_outcome(status.end, exit_code(status.end), omit=omit)
+    headline = f"{stopped_because}\n{describe_progress(status)}"
+    return print_outcome(_pending_outcome(status, attach_command), STILL_RUNNING, headline, omit=omit)
 
 
-def _started(seen: ChangeStatus, again: str = "") -> Outcome:
-    """The outcome of a change that goes on, with the command that follows it."""
-    outcome = outcome_so_far(seen)
-    watch = again or f"memberflow watch {' '.join(parse_change_id(outcome.workflow_id)[::2]).rstrip()}"
-    return outcome if outcome.hint else outcome.model_copy(update={"hint": f"`{watch}` follows it"})
+def _pending_outcome(status: ChangeStatus, attach_command: str | None = None) -> Outcome:
+    """Return the outcome of a running change, with a hint on how to follow it."""
+    outcome = outcome_so_far(status)
+    cluster, _, member = parse_change_id(outcome.workflow_id)
+    command = attach_command or f"memberflow watch {cluster} {member}".rstrip()
+    return outcome if outcome.hint else outcome.model_copy(update={"hint": f"follow its progress: `{command}`"})
 
 
-def print_outcome(outcome: Outcome, code: int, place: str = "") -> int:
+def print_outcome(outcome: Outcome, code: int, headline: str | None = None, *, omit: Collection[str] = ()) -> int:
     """
-    Prints an outcome, on stdout when it is the wanted one. Returns the exit code.
+    Print an outcome and return `code`. Text goes to stdout if `code` is DONE, and to stderr otherwise.
 
-    `place`: the first sentence, instead of the outcome's own.
+    `headline` replaces the outcome's own first line. Warnings in `omit` are left out of text output.
     """
-    if print_structured(as_object(outcome), names=[outcome.workflow_id]):
+    if print_structured(outcome_to_json(outcome), names=[outcome.workflow_id]):
         return code
-    show = print_stdout if code == DONE else print_stderr
-    show(place or describe_outcome(outcome))
+    write = print_stdout if code == DONE else print_stderr
+    write(headline or format_outcome(outcome))
+    if outcome.changes and outcome.outcome != "applied":
+        write("Completed changes:")
     for change in outcome.changes:
-        show(f"  {change}", 4)
+        write(f"  {change}", 4)
     for warning in outcome.warnings:
-        show(f"  warning  {warning}", 11)
-    if hint := outcome.hint or _afterwards(outcome):
-        show(f"Next: {hint}")
+        if warning not in omit:
+            write(f"Warning: {warning}")
+    print_hint(outcome.hint or _follow_up_hint(outcome), to_stdout=code == DONE)
     return code
 
 
-def _afterwards(outcome: Outcome) -> str:
-    """The next step on other machines, after a member has left or was taken back. Empty where none has."""
+def _follow_up_hint(outcome: Outcome) -> str | None:
+    """Return what remains to be done on other machines after a removal or a rollback, if anything."""
     if outcome.outcome in ("cancelled", "rolled-back") and outcome.attempts.get("add"):
-        return f"if etcd has run for {outcome.member}, empty its data directory before it joins again"
-    if outcome.outcome not in ("removed", "replaced", "applied"):
-        return ""
-    return f"give the clients of etcd its endpoints of today: `memberflow status {outcome.cluster} -o endpoints`"
+        return f"if {outcome.member} was started, delete its data directory before it joins again"
+    if outcome.outcome in ("removed", "replaced", "applied"):
+        return f"update your etcd clients' endpoints: `memberflow status {outcome.cluster} -o endpoints`"
+    return None
 
 
-def as_object(outcome: Outcome) -> dict[str, Any]:
-    """The outcome without the fields that do not apply. The member's ID is always there, and may be null."""
-    shown = outcome.model_dump(mode="json", exclude_none=True)
-    return {**outcome.model_dump(include={"cluster", "member", "member_id"}), **shown}
+def outcome_to_json(outcome: Outcome) -> dict[str, Any]:
+    """Return the outcome as a JSON object without null fields. `member_id` is always present, and may be null."""
+    fields = outcome.model_dump(mode="json", exclude_none=True)
+    return {**outcome.model_dump(include={"cluster", "member", "member_id"}), **fields}
+
+
+def format_outcome(outcome: Outcome) -> str:
+    """Return the result line of an outcome, prefixed with "Error:" if the change failed or was refused."""
+    prefix = "Error: " if outcome.outcome in _ERROR_OUTCOMES else ""
+    return f"{prefix}{describe_outcome(outcome)}"
 
 
 def describe_outcome(outcome: Outcome) -> str:
-    """The outcome and its reason in one sentence, and the voters behind it."""
-    kind = outcome.outcome
-    name = describe_change(outcome.workflow_id)
-    told = {"cluster": outcome.cluster, "member": outcome.member, "name": name[0].upper() + name[1:]}
-    text = _SENTENCES[kind].format(**told, role="voter" if outcome.member_id in outcome.voters else "learner")
-    if kind == "added" and "remove" in outcome.seconds:  # a replacement, in which the old member goes first
-        text = f"The old member has left, and {text}"
-    if outcome.reason and outcome.reason.startswith(kind):
-        return text.replace(kind, outcome.reason, 1) + "."
-    if outcome.reason and kind != "started":
-        return f"{text}: {outcome.why}."
+    """Describe an outcome: the result, followed by the reason for a failure or by the size of the cluster."""
+    kind, operation = outcome.outcome, parse_change_id(outcome.workflow_id)[1]
+    change = describe_change(outcome.workflow_id)
+    old = outcome.old_member or (outcome.member if operation == "remove" else "the old member")
+    if operation == "replace":
+        change = f"the replacement of {old} with {outcome.member}"
+    elif operation == "remove":
+        change = f"the removal of {old}"
+    names = {"cluster": outcome.cluster, "member": outcome.member, "old": old, "change": change}
+    match kind:
+        case "refused":
+            return f"{outcome.why}. No changes were made."
+        case "rolled-back":
+            return f"{change} was rolled back: {outcome.why}."
+        case "failed":
+            return f"{change} failed: {outcome.why}."
+        case "cancelled":
+            verb = "Rolled back" if "rollback" in outcome.seconds else "Stopped"
+            return f"{verb} {change}: {outcome.reason or 'cancelled'}."
+    is_voter = outcome.member in outcome.voters or outcome.member_id in outcome.voters
+    changes = pluralize(len(outcome.changes), "change")
+    text = _RESULTS[kind].format(**names, role="voter" if is_voter else "learner", changes=changes)
+    if kind == "added" and "remove" in outcome.seconds:  # a replacement that removes the old member first
+        text = f"Removed {old}. {text}"
     total = outcome.seconds.get("total")
-    text += "." if total is None else f" ({total:.1f} s)."
-    voters = outcome.voters if kind != "added" else ()  # they are as before
-    return f"{text} {len(voters)} voters: {', '.join(voters)}." if voters else text
+    text += "." if total is None else f" ({format_seconds(total)})."
+    if kind in ("started", "added") or not outcome.voters:
+        return text
+    size = pluralize(len(outcome.voters), "voter")
+    if outcome.failure_tolerance is not None:
+        size += f", failure tolerance {max(0, outcome.failure_tolerance)}"
+    return f"{text} {size}."

@@ -1,4 +1,4 @@
-"""Connects a command to Temporal, and says so when that takes a moment."""
+"""Connect a command to Temporal, starting the local Temporal dev server if no other server is configured."""
 
 from __future__ import annotations
 
@@ -16,97 +16,110 @@ if TYPE_CHECKING:
     from memberflow.local.background import Background
     from memberflow.settings import Settings
 
+NOT_ISOLATED_WARNING = (
+    "Warning: network namespaces are unavailable, so every user of this machine can reach the dev server."
+)
+
 
 @dataclass
 class LocalTemporal:
-    """The Temporal and the worker that this machine has where no other Temporal is configured."""
+    """The local Temporal dev server and its worker, which commands use if no other Temporal is configured."""
 
-    #: None where one is configured.
+    #: None if another Temporal is configured.
     background: Background | None = None
-    #: Whether this command has started them.
-    is_new: bool = False
+    #: Whether this command started the server.
+    just_started: bool = False
 
-    def begin(self) -> None:
-        """Lets this command use them, and starts them where they do not run. Raises CommandError."""
+    def ensure_running(self) -> None:
+        """
+        Start the server and worker if necessary, and point this command at them.
+
+        Raises CommandError if they fail to start, or are running with a different clusters file or task queue.
+        """
         from memberflow.local.background import check_folder, find, start
         from memberflow.settings import clusters_file, is_temporal_configured, state_dir, task_queue
 
         if is_temporal_configured():
             return
-        file, found = clusters_file().absolute(), find(state_dir())
-        if found:
-            check_folder(found.folder)
+        file, server = clusters_file().absolute(), find(state_dir())
+        if server:
+            check_folder(server.folder)
         else:
             if not file.exists():
-                return  # the connection says what is missing
-            found, self.is_new = start(state_dir(), file), True
-            print_stderr("Temporal and a worker start in the background, and end when unused.")
-            if not found.info["isolated"]:
-                print_stderr(OPEN)
-        if file.exists() and realpath(found.info["clusters_file"]) != realpath(file):
-            text = f"the worker on this machine has the clusters file {found.info['clusters_file']}, not {file}"
-            raise CommandError(USAGE, text, "stop it with `memberflow down`, or name that file in MEMBERFLOW_CLUSTERS")
-        if found.info["task_queue"] != task_queue():
-            text = f"the worker on this machine polls the task queue {found.info['task_queue']!r}, not {task_queue()!r}"
-            raise CommandError(USAGE, text, "stop it with `memberflow down`, or unset MEMBERFLOW_TASK_QUEUE")
-        found.use()
-        self.background = found
+                return  # connecting reports the missing configuration
+            server, self.just_started = start(state_dir(), file), True
+            print_stderr("Starting a local Temporal dev server and a worker. They stop when idle.")
+            if not server.info["isolated"]:
+                print_stderr(NOT_ISOLATED_WARNING)
+        if file.exists() and realpath(server.info["clusters_file"]) != realpath(file):
+            message = f"the local worker uses the clusters file {server.info['clusters_file']}, not {file}"
+            raise CommandError(USAGE, message, "stop it with `memberflow down`, or set MEMBERFLOW_CLUSTERS to its file")
+        if server.info["task_queue"] != task_queue():
+            message = f"the local worker polls the task queue {server.info['task_queue']!r}, not {task_queue()!r}"
+            raise CommandError(USAGE, message, "stop it with `memberflow down`, or unset MEMBERFLOW_TASK_QUEUE")
+        server.use()
+        self.background = server
 
 
 local_temporal = LocalTemporal()
-#: The note where the system can't isolate Temporal.
-OPEN = "Every user of this machine can reach that Temporal (no network namespaces)."
 
 
 def describe_ui_address(background: Background, page: str = "") -> str:
-    """The address of a page in Temporal's UI, and the way there from a machine that has a browser."""
-    ui = background.info["ui"]
-    port = ui.rpartition(":")[2]
+    """Return the URL of a page in the local Temporal UI, and how to open it from another machine."""
+    url = background.info["ui"]
+    port = url.rpartition(":")[2]
     tunnel = f"`ssh -L {port}:localhost:{port} {gethostname()}`"
-    return f"Temporal's UI, for you alone: {ui}{page}\nTo open it on another machine, run {tunnel} there first."
+    return (
+        f"Temporal UI (private to your user): {url}{page}\nTo open it from another machine, first run {tunnel} there."
+    )
 
 
-async def connected() -> tuple[Client, Settings]:
-    """A client of Temporal, and its settings. Where Temporal is this machine's own, its worker answers as well."""
+async def connect_to_temporal() -> tuple[Client, Settings]:
+    """Return a Temporal client and its settings. With the local dev server, also wait for its worker."""
     from memberflow.client.connect import connect
     from memberflow.settings import read_settings
 
     settings = read_settings()
-    async with spinner(f"connecting to Temporal at {settings.address}"):
+    async with spinner(f"Connecting to Temporal at {settings.address}"):
         client = await connect(settings)
-    if settings.is_local_temporal:  # both may just have started, for this command
-        await _find_worker(client, settings)
-    if local_temporal.is_new:
-        await _tell_what_goes_on(client)
+    if settings.is_local_temporal:  # the server and worker may have been started just now
+        await _wait_for_worker(client, settings)
+    if local_temporal.just_started:
+        await _report_resumed_changes(client)
     return client, settings
 
 
-async def _tell_what_goes_on(client: Client) -> None:
-    """Names the changes that rested while nothing ran on this machine. Now they go on, whatever this command does."""
+async def _report_resumed_changes(client: Client) -> None:
+    """Name the changes that were open when the dev server stopped. They resume now, whatever this command does."""
     from memberflow.client.changes import list_open
     from memberflow.messages.ids import describe_change, parse_change_id
 
     for run in await list_open(client):
         cluster, _, member = parse_change_id(run.workflow_id)
-        asked = run.began.astimezone().strftime("%Y-%m-%d %H:%M")
-        stop = " ".join(filter(None, ("memberflow cancel", cluster, member)))
+        requested_at = run.began.astimezone().strftime("%Y-%m-%d %H:%M")
+        cancel_command = f"memberflow cancel {cluster} {member}".rstrip()
         print_stderr(
-            f"{describe_change(run.workflow_id)} in {cluster}, asked for on {asked}, goes on now. `{stop}` stops it."
+            f"Resuming {describe_change(run.workflow_id)} in {cluster}, requested on {requested_at}. "
+            f"To stop it, run `{cancel_command}`."
         )
 
 
-async def with_worker(hint: str = "") -> tuple[Client, Settings]:
-    """As `connected`, but raises CommandError with UNAVAILABLE when no worker polls. `hint` is added to its advice."""
-    client, settings = await connected()
+async def connect_with_worker(hint: str = "") -> tuple[Client, Settings]:
+    """
+    Connect like `connect_to_temporal`, and require a worker.
+
+    Raises CommandError with UNAVAILABLE if no worker is polling. `hint` is appended to that error's hint.
+    """
+    client, settings = await connect_to_temporal()
     if not settings.is_local_temporal:
-        await _find_worker(client, settings, hint)
+        await _wait_for_worker(client, settings, hint)
     return client, settings
 
 
-async def _find_worker(client: Client, settings: Settings, hint: str = "") -> None:
+async def _wait_for_worker(client: Client, settings: Settings, hint: str = "") -> None:
     from memberflow.client.connect import require_worker
 
-    async with spinner("waiting for a worker"):
+    async with spinner("Waiting for a worker"):
         note = await require_worker(client, settings, hint)
     if note:
-        print_stderr(f"note: {note}")
+        print_stderr(f"Note: {note}")

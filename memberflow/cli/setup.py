@@ -1,4 +1,4 @@
-"""memberflow setup"""
+"""The `memberflow setup` command."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from memberflow.membership.model import ClusterStatus
     from memberflow.messages.inspection import Inspection
 
-_TEMPLATE = """\
+_ENTRY_TEMPLATE = """\
 [clusters.{name}]
 endpoints = ["https://10.0.0.11:2379", "https://10.0.0.12:2379"]
 ca = "/etc/etcd/ca.crt"
@@ -28,94 +28,103 @@ key = "/etc/etcd/client.key"
 @app.command(rich_help_panel=SET_UP, epilog=examples("memberflow setup prod"))
 def setup(cluster: NewCluster, output: Output = None, json: Json = False) -> None:
     """
-    Add a cluster to the clusters file, and check it.
+    Add a cluster to the clusters file and verify the connection.
 
-    Endpoints and certificates are those of etcdctl in this shell (ETCDCTL_ENDPOINTS or ETCDCTL_DISCOVERY_SRV,
-    ETCDCTL_CACERT, ETCDCTL_CERT, ETCDCTL_KEY, ETCDCTL_USER), or otherwise those of the API server on this machine. A
-    cluster that is in the file already is only checked.
+    Endpoints and certificates are taken from etcdctl's environment variables (ETCDCTL_ENDPOINTS or
+    ETCDCTL_DISCOVERY_SRV, ETCDCTL_CACERT, ETCDCTL_CERT, ETCDCTL_KEY, ETCDCTL_USER), or else from the kube-apiserver
+    manifest on this machine. If the cluster is already in the file, it is only verified.
     """
     from memberflow.cli.session import local_temporal
 
     entry = _find_entry(cluster)
-    if entry.known:
-        entry.write(entry.known)
+    if entry.detected:
+        entry.write(entry.detected)
     try:
-        local_temporal.begin()
-        run(_check(entry), json=json, output=output)
+        local_temporal.ensure_running()
+        run(_verify(entry), json=json, output=output)
     except KeyboardInterrupt:
-        if entry.known:
+        if entry.detected:
             entry.take_back()
         raise
-    except (CommandError, MemberflowError) as raised:
-        error = command_error(raised)
-        if entry.known is None:
-            raise _tell_unused(entry, error) from None
-        told = f"{cluster} is in {entry.file}, and could not be checked"
-        if error.code != UNAVAILABLE:  # only a worker can tell that the table is wrong
+    except (CommandError, MemberflowError) as cause:
+        error = command_error(cause)
+        if entry.detected is None:
+            raise _explain_ignored_endpoints(entry, error) from None
+        result = f"added {cluster} to {entry.file}, but could not verify it"
+        if error.code != UNAVAILABLE:  # without a worker, there is no evidence that the entry is wrong
             entry.take_back()
-            told = f"{cluster} is not set up"
-        hint = error.hint or f"check {entry.known.source} and the name {cluster}, and run it again"
-        if hint == ClusterUnreachable.hint:  # it names the table, which is gone
-            hint = f"check the endpoints and certificates in {entry.known.source}, and that most voters run"
-        raise CommandError(error.code, f"{told}: {error.message}", hint) from None
+            result = f"cannot set up {cluster}"
+        hint = error.hint or f"check {entry.detected.source} and the name {cluster}, then run the command again"
+        # The default hint of this error refers to the entry that was just removed. Keep a more specific one.
+        if error.reason_code == ClusterUnreachable.__name__ and error.hint in ("", ClusterUnreachable.hint):
+            hint = f"check the endpoints and certificates in {entry.detected.source}, and that the cluster has quorum"
+        raise CommandError(error.code, f"{result}: {error.message}", hint, reason_code=error.reason_code) from None
 
 
 class Entry:
-    """The table of one cluster in the clusters file."""
+    """One cluster's table in the clusters file."""
 
-    def __init__(self, file: Path, cluster: str, before: str | None, known: DetectedEtcd | None) -> None:
+    def __init__(self, file: Path, cluster: str, before: str | None, detected: DetectedEtcd | None) -> None:
         self.file, self.cluster = file, cluster
-        #: The source of the table. None: it was there before.
-        self.known = known
-        #: The file's text before this command, and as this command left it last.
-        self._before = self._written = before
-        self._password = file.with_name(f"{cluster}.password")
+        #: The detected settings from which the table is written. None if the table already existed.
+        self.detected = detected
+        #: The file's contents before this command, and after its last write. None if the file does not exist.
+        self._original = self._written = before
+        self._password_file = file.with_name(f"{cluster}.password")
 
-    def write(self, known: DetectedEtcd) -> None:
+    @property
+    def original_endpoints(self) -> list[str]:
+        """The endpoints that the file listed for the cluster before this command."""
+        import tomllib
+
+        endpoints = tomllib.loads(self._original or "").get("clusters", {}).get(self.cluster, {}).get("endpoints")
+        return endpoints if isinstance(endpoints, list) else []
+
+    def write(self, detected: DetectedEtcd) -> None:
         """
-        Appends the table to the file.
+        Append the table to the file's original contents.
 
-        Raises CommandError with USAGE where a file can't be written, or where another program has changed it meanwhile.
+        Raises CommandError with USAGE if a file cannot be written, or was modified by another process.
         """
         from memberflow.local.files import write_atomically
 
-        text = f"{self._before.rstrip()}\n\n" if self._before and self._before.strip() else ""
-        if known.password and self._password.name in text:
-            message = f"{self._password} is the password file of another cluster in {self.file}"
-            raise CommandError(USAGE, message, "choose another name for this cluster, or rename that file, there too")
+        text = f"{self._original.rstrip()}\n\n" if self._original and self._original.strip() else ""
+        if detected.password and self._password_file.name in text:
+            message = f"{self._password_file} is already used by another cluster in {self.file}"
+            raise CommandError(USAGE, message, "choose another cluster name, or rename that file and update its entry")
         try:
             if not self.file.parent.exists():
                 self.file.parent.mkdir(parents=True)
                 self.file.parent.chmod(0o755)  # a worker may run as another user
-            if known.password:
-                self._password.unlink(missing_ok=True)  # an old file would keep its rights
-                write_atomically(self._password, known.password.encode(), 0o600)
-            self._replace(f"{text}{known.table(self.cluster, self._password)}")
+            if detected.password:
+                self._password_file.unlink(missing_ok=True)  # an existing file would keep its permissions
+                write_atomically(self._password_file, detected.password.encode(), 0o600)
+            self._replace(f"{text}{detected.table(self.cluster, self._password_file)}")
         except OSError as error:
             raise CommandError(
-                USAGE, f"{self.file} can't be written: {error.strerror}", "run it as its owner"
+                USAGE, f"cannot write {self.file}: {error.strerror}", "run the command as the file's owner"
             ) from None
 
     def take_back(self) -> None:
-        """Leaves the file as it was."""
-        self._replace(self._before or "")
-        if self._before is None:
+        """Restore the file's original contents."""
+        self._replace(self._original or "")
+        if self._original is None:
             self.file.unlink()
-        if self.known and self.known.password:
-            self._password.unlink()
+        if self.detected and self.detected.password:
+            self._password_file.unlink()
 
     def _replace(self, text: str) -> None:
         from memberflow.local.files import write_atomically
 
-        if _text_of(self.file) != self._written:
-            message = f"{self.file} was changed by another program meanwhile"
-            raise CommandError(USAGE, message, f"look at its table {self.cluster}, and run it again")
+        if _read_if_exists(self.file) != self._written:
+            message = f"{self.file} was modified by another process"
+            raise CommandError(USAGE, message, f"check its entry for {self.cluster}, then run the command again")
         write_atomically(self.file, text.encode(), 0o644)
         self._written = text
 
 
 def _find_entry(cluster: str) -> Entry:
-    """The cluster's table as it is, or as this machine's etcd clients suggest it. Raises CommandError with USAGE."""
+    """Return the cluster's existing entry, or a new one from detected settings. Raises CommandError with USAGE."""
     from memberflow.clusters import read_tables
     from memberflow.local.etcd_detection import API_SERVER, detect_etcd
     from memberflow.membership.names import check_name
@@ -127,95 +136,95 @@ def _find_entry(cluster: str) -> Entry:
     except ValueError as error:
         raise CommandError(USAGE, str(error)) from None
     try:
-        before = _text_of(file)
+        before = _read_if_exists(file)
         names = read_tables(before or "").names
     except ValueError as error:
-        raise CommandError(USAGE, f"{file}: {error}", "correct it first") from None
+        raise CommandError(USAGE, f"{file}: {error}", "fix the file, then run the command again") from None
     except OSError as error:
-        raise CommandError(USAGE, f"{file} can't be read: {error.strerror}", "run it as its owner") from None
+        raise CommandError(
+            USAGE, f"cannot read {file}: {error.strerror}", "run the command as the file's owner"
+        ) from None
     if cluster in names:
         return Entry(file, cluster, before, None)
-    known = detect_etcd()
-    if known is None:
-        missing = (
-            f"nothing here says how to reach {cluster}: ETCDCTL_ENDPOINTS is not set, and there is no {API_SERVER}"
-        )
-        hint = f"set the variables with which etcdctl works, and run it again. Or write this into {file}:"
-        raise CommandError(USAGE, missing, f"{hint}\n\n{_TEMPLATE.format(name=cluster)}")
-    return Entry(file, cluster, before, known)
+    detected = detect_etcd()
+    if detected is None:
+        message = f"cannot detect the endpoints of {cluster}: ETCDCTL_ENDPOINTS is not set, and {API_SERVER} is missing"
+        hint = f"set etcdctl's environment variables and run the command again, or add an entry like this to {file}:"
+        raise CommandError(USAGE, message, f"{hint}\n\n{_ENTRY_TEMPLATE.format(name=cluster)}")
+    return Entry(file, cluster, before, detected)
 
 
-def _tell_unused(entry: Entry, error: CommandError) -> CommandError:
-    """The error of a table that was there before. If its endpoints are dead, it names those that etcdctl has."""
+def _explain_ignored_endpoints(entry: Entry, error: CommandError) -> CommandError:
+    """If an existing entry is unreachable and etcdctl uses other endpoints, extend the error to suggest those."""
     from memberflow.local.etcd_detection import detect_etcd
     from memberflow.membership.checks import endpoints_row
 
-    if ClusterUnreachable.__name__ not in error.message:
+    if error.reason_code != ClusterUnreachable.__name__:
         return error
-    known = None
+    detected = None
     with suppress(MemberflowError):
-        known = detect_etcd()
-    if known is None or all(url in error.message for url in known.endpoints):
+        detected = detect_etcd()
+    if detected is None or all(url in entry.original_endpoints for url in detected.endpoints):
         return error
-    unused = f"so the endpoints of {known.source} were not used"
-    message = f"{entry.cluster} is in {entry.file} already, {unused}. {error.message}"
-    hint = f"if they lead to {entry.cluster}, write this into its table there: {endpoints_row(known.endpoints)}"
-    return CommandError(error.code, message, hint)
+    ignored = f"The endpoints from {detected.source} were ignored, because {entry.cluster} is already in {entry.file}"
+    hint = f"if they belong to {entry.cluster}, update its entry with {endpoints_row(detected.endpoints)}"
+    return CommandError(error.code, f"{error.message}. {ignored}", hint, reason_code=error.reason_code)
 
 
-def _text_of(file: Path) -> str | None:
-    """The file's text, as a worker reads it. None: there is no such file."""
+def _read_if_exists(file: Path) -> str | None:
+    """Return the file's contents, decoded as a worker decodes them, or None if it does not exist."""
     return file.read_text("utf-8-sig") if file.exists() else None
 
 
-async def _check(entry: Entry) -> int:
-    """Has a worker look at the cluster, and prints its answer. A new table gets the endpoints of all live voters."""
+async def _verify(entry: Entry) -> int:
+    """Have a worker check the cluster, and print the result. A new entry gets the endpoints of all live voters."""
     from memberflow.cli.doctor import check_clusters
-    from memberflow.cli.session import with_worker
+    from memberflow.cli.session import connect_with_worker
     from memberflow.cli.terminal import print_structured, spinner
     from memberflow.client.errors import DONE
     from memberflow.client.inspect import inspect
     from memberflow.membership.checks import live_endpoints
 
-    name = entry.cluster
-    client, settings = await with_worker()
-    async with spinner(f"asking a worker about {name}"):
-        if entry.known and entry.known.endpoints:
-            found = (await inspect(client, settings, name)).status
-            _check_endpoints(name, entry.known.endpoints, found)
-            entry.write(entry.known.at(live_endpoints(found, entry.known.endpoints)))
-        async for row in check_clusters(client, settings):
-            if row.check == f"cluster {name}" and row.level == "fail":
-                raise CommandError(row.code, row.verdict, row.hint)
-        inspection = await inspect(client, settings, name)
+    cluster, detected = entry.cluster, entry.detected
+    client, settings = await connect_with_worker()
+    async with spinner(f"Checking the status of {cluster}"):
+        if detected and detected.endpoints:
+            status = (await inspect(client, settings, cluster)).status
+            _check_endpoints(cluster, detected.endpoints, status)
+            entry.write(detected.at(live_endpoints(status, detected.endpoints)))
+        async for result in check_clusters(client, settings):
+            if result.cluster == cluster and result.level == "fail":
+                raise CommandError(result.exit_code, result.message, result.hint, reason_code=result.code)
+        inspection = await inspect(client, settings, cluster)
     voters = [voter.name for voter in inspection.status.voters]
     if not print_structured(
-        {"cluster": name, "file": str(entry.file), "new": entry.known is not None, "voters": voters}
+        {"cluster": cluster, "file": str(entry.file), "new": detected is not None, "voters": voters}
     ):
-        _tell(entry, inspection)
+        _print_result(entry, inspection)
     return DONE
 
 
-def _check_endpoints(name: str, given: tuple[str, ...], found: ClusterStatus) -> None:
-    """Raises CommandError where only Temporal's record led to the cluster that was found: it may be another one."""
+def _check_endpoints(cluster: str, endpoints: tuple[str, ...], status: ClusterStatus) -> None:
+    """Raise CommandError if the cluster was reached only through URLs from an earlier change: it may be another one."""
     from memberflow.client.errors import FAILED
     from memberflow.membership.checks import endpoints_for
 
-    if endpoints_for(found, given, *found.members):
+    if endpoints_for(status, endpoints, *status.members):
         return
-    known = ",".join(url for voter in found.voters for url in voter.client_urls)
-    message = f"nothing answers at {', '.join(given)}. The {name} that Temporal remembers is at {known}"
-    raise CommandError(FAILED, message, "set ETCDCTL_ENDPOINTS to these URLs if you mean that one, or correct it")
+    recorded = ",".join(url for voter in status.voters for url in voter.client_urls)
+    message = (
+        f"no response from {', '.join(endpoints)}. Earlier changes reached a cluster named {cluster} at {recorded}"
+    )
+    raise CommandError(FAILED, message, "fix ETCDCTL_ENDPOINTS, or set it to those URLs if you mean that cluster")
 
 
-def _tell(entry: Entry, inspection: Inspection) -> None:
-    from memberflow.cli.status import problems, summary
+def _print_result(entry: Entry, inspection: Inspection) -> None:
+    from memberflow.cli.status import cluster_warnings, print_warnings, summary
     from memberflow.cli.terminal import print_stdout
 
-    source = " already. To have it written anew, delete its table there"
-    if entry.known:
-        source = f", from {entry.known.source}"
-    print_stdout(f"{entry.cluster} is in {entry.file}{source}.")
-    print_stdout(summary(inspection.status))
-    for problem in problems(inspection):
-        print_stdout(problem, 2)
+    if entry.detected:
+        print_stdout(f"Added {entry.cluster} to {entry.file}, using {entry.detected.source}.")
+    else:
+        print_stdout(f"{entry.cluster} is already in {entry.file}. To regenerate its entry, delete it first.")
+    print_stdout(f"Cluster {entry.cluster}: {summary(inspection.status)}")
+    print_warnings(cluster_warnings(inspection))

@@ -1,8 +1,9 @@
-"""Prints the output of a command: the answer on stdout, everything else on stderr."""
+"""Terminal input and output. A command's result goes to stdout, and everything else to stderr."""
 
 from __future__ import annotations
 
 import json
+import os
 import re
 import shutil
 import sys
@@ -20,161 +21,199 @@ from memberflow.membership.escaping import escape_control_chars
 if TYPE_CHECKING:
     from rich.console import Console
 
-# Seconds after which a command names the thing that it waits for.
+# Seconds before a spinner appears.
 _SOON = 0.7
-# A command between these marks can be pasted, so it is never broken as a sentence is.
+# Commands are quoted in backticks. They must remain pasteable, so they are not wrapped like prose.
 _COMMAND = re.compile(r"`[^`]+`")
-_SIZES = {"GB": 1e9, "MB": 1e6, "kB": 1e3}
-_GAP = "\N{NO-BREAK SPACE}"
+_TRAILING_COMMAND = re.compile(r"(.*:) `([^`]+)`", re.DOTALL)
+_BYTE_UNITS = {"GB": 1e9, "MB": 1e6, "kB": 1e3}
+_NO_BREAK_SPACE = "\N{NO-BREAK SPACE}"
 
 
 @dataclass
 class OutputMode:
-    """The format of stdout."""
+    """The output format of this process."""
 
-    #: json, name or wide. Empty: text for a person.
-    format: str = ""
-    #: Whether the JSON object has been printed.
-    given: bool = False
+    #: The value of `--output`, such as json, name or wide. None for the default, human-readable text.
+    format: str | None = None
+    #: Whether the JSON object has been printed. A command prints at most one.
+    json_printed: bool = False
 
     @property
-    def is_object(self) -> bool:
+    def is_json(self) -> bool:
         return self.format == "json"
 
 
 output_mode = OutputMode()
 
 
-def requested_format(args: Sequence[str]) -> str:
-    """json, if the arguments ask for it, or otherwise empty. Usage errors are printed in that format too."""
-    split = any(option in ("-o", "--output") and value == "json" for option, value in pairwise(args))
-    return "json" if split or {"--json", "-ojson", "--output=json"} & set(args) else ""
+def requested_format(args: Sequence[str]) -> str | None:
+    """Return "json" if the unparsed arguments request it, otherwise None. Usage errors honor this format too."""
+    is_separate = any(option in ("-o", "--output") and value == "json" for option, value in pairwise(args))
+    return "json" if is_separate or {"--json", "-ojson", "--output=json"} & set(args) else None
 
 
 def print_structured(value: Any, names: Iterable[str] = ()) -> bool:
-    """Prints the answer as JSON or names. Prints nothing and returns false when the format is for a person."""
+    """Print `value` for `-o json`, or `names` for `-o name`. For text output, print nothing and return False."""
     if output_mode.format == "name":
         for name in names:
             print(escape_control_chars(name))
         return True
-    if output_mode.is_object:
-        print_object(value)
-    return output_mode.is_object
+    if output_mode.is_json:
+        print_json(value)
+    return output_mode.is_json
 
 
-def print_object(value: Any) -> None:
-    """Prints one JSON object on stdout."""
-    output_mode.given = True
+def print_json(value: Any) -> None:
+    """Print one JSON object on stdout."""
+    output_mode.json_printed = True
     print(json.dumps(value, default=str), flush=True)
 
 
 def print_failure(error: CommandError) -> int:
-    """Prints why the command ends, and the next step. For JSON also an object on stdout. Returns the exit code."""
+    """Print a fatal error and its hint on stderr, and with `--json` also on stdout. Return the exit code."""
     with suppress(BrokenPipeError):
         if error.message:
-            print_stderr(f"memberflow: {error.message}")
-        if error.hint:
-            print_stderr(f"Next: {error.hint}")
-        if output_mode.is_object and not output_mode.given:
-            print_object({"error": error.message, "hint": error.hint, "code": error.code})
+            print_stderr(f"Error: {error.message}")
+        print_hint(error.hint)
+        if output_mode.is_json and not output_mode.json_printed:
+            print_json(error_to_json(error))
     return error.code
 
 
+def error_to_json(error: CommandError) -> dict[str, Any]:
+    """Return the JSON object for a fatal error. `code` is the exit code; `reason_code` is null if there is none."""
+    return {"error": error.message, "hint": error.hint, "code": error.code, "reason_code": error.reason_code or None}
+
+
+def print_hint(hint: str | None, *, to_stdout: bool = False) -> None:
+    """Print "Next: <hint>", unless the hint is empty. A final command after a colon goes on a line of its own."""
+    if not hint:
+        return
+    stream = sys.stdout if to_stdout else sys.stderr
+    match = _TRAILING_COMMAND.fullmatch(hint)
+    _print_wrapped(f"Next: {match[1] if match else hint}", stream, 0)
+    if match:
+        print(f"  {escape_control_chars(match[2])}", file=stream, flush=True)
+
+
 def print_stderr(text: str, indent: int = 0) -> None:
-    """Prints a paragraph for a person on stderr. A drawn progress display moves below it."""
-    _print(text, sys.stderr, indent)
+    """Print a wrapped paragraph on stderr. `indent` applies to continuation lines."""
+    _print_wrapped(text, sys.stderr, indent)
 
 
 def print_stdout(text: str, indent: int = 0) -> None:
-    """Prints a paragraph of the answer on stdout. `indent`: of its second and further lines."""
-    _print(text, sys.stdout, indent)
+    """Print a wrapped paragraph on stdout. `indent` applies to continuation lines."""
+    _print_wrapped(text, sys.stdout, indent)
 
 
-def _print(text: str, stream: TextIO, indent: int) -> None:
+def _print_wrapped(text: str, stream: TextIO, indent: int) -> None:
     for line in escape_control_chars(text, lines=True).split("\n"):
         print(wrap_line(line, terminal_width(stream), indent), file=stream, flush=True)
 
 
 def terminal_width(stream: TextIO) -> int:
-    """The columns of a terminal. 0: it is none, and lines are as long as they are."""
+    """Return the width of the terminal in columns, or 0 (no wrapping) if the stream is not a terminal."""
     return shutil.get_terminal_size().columns if stream.isatty() else 0
 
 
 def wrap_line(line: str, width: int, indent: int = 0) -> str:
-    """Wraps a line to `width` columns. It splits no word, and a command only after a backslash, as shells read it."""
+    """Wrap a line to `width` columns. Words are never split, and commands only with a shell line continuation."""
     if len(line) <= width or not width:
         return line
-    whole = _COMMAND.sub(lambda found: found[0].replace(" ", _GAP), line)
+    protected = _COMMAND.sub(lambda match: match[0].replace(" ", _NO_BREAK_SPACE), line)
     lines = textwrap.wrap(
-        whole,
+        protected,
         width,
         subsequent_indent=" " * indent,
         break_long_words=False,
         break_on_hyphens=False,
         drop_whitespace=True,
     )
-    return "\n".join(_continued(each, width) for each in lines).replace(_GAP, " ")
+    return "\n".join(_wrap_command(wrapped, width) for wrapped in lines).replace(_NO_BREAK_SPACE, " ")
 
 
-def _continued(line: str, width: int) -> str:
-    """A line with a command that is longer than the terminal goes on behind a backslash, as a shell reads it."""
-    if len(line) <= width or _GAP not in line:
+def _wrap_command(line: str, width: int) -> str:
+    """Split a command that is wider than the terminal, ending each line with a backslash."""
+    if len(line) <= width or _NO_BREAK_SPACE not in line:
         return line
     return " \\\n".join(
-        textwrap.wrap(line.replace(_GAP, " "), width - 2, break_long_words=False, break_on_hyphens=False)
+        textwrap.wrap(line.replace(_NO_BREAK_SPACE, " "), width - 2, break_long_words=False, break_on_hyphens=False)
     )
 
 
-def format_bytes(number: int) -> str:
-    """Bytes for a person."""
-    unit = next((unit for unit, size in _SIZES.items() if number >= size), "kB")
-    return f"{number / _SIZES[unit]:.1f} {unit}"
+def format_bytes(size: int) -> str:
+    """Format a size in decimal units, such as "1.2 GB"."""
+    unit = next((unit for unit, factor in _BYTE_UNITS.items() if size >= factor), "kB")
+    return f"{size / _BYTE_UNITS[unit]:.1f} {unit}"
+
+
+def format_seconds(seconds: float) -> str:
+    """Format a duration, such as "0.8s", "58s", "2m05s" or "1h20m"."""
+    if seconds < 10:
+        return f"{seconds:.1f}s"
+    minutes, remainder = divmod(round(seconds), 60)
+    if minutes >= 60:
+        return f"{minutes // 60}h{minutes % 60:02}m"
+    return f"{minutes}m{remainder:02}s" if minutes else f"{remainder}s"
+
+
+def pluralize(count: int, noun: str) -> str:
+    """Return a count with its noun, such as "1 voter" or "3 voters"."""
+    return f"{count} {noun}{'' if count == 1 else 's'}"
+
+
+def capitalize(text: str) -> str:
+    """Upper-case the first letter. Unlike `str.capitalize`, this leaves the rest unchanged."""
+    return text[:1].upper() + text[1:]
 
 
 def print_findings(findings: Iterable[tuple[str, str, str]], *, verbose: bool) -> None:
     """
-    Prints the checks that are not `fine`, and how many others there are. With `verbose` it prints all.
+    Print the checks that did not pass, and count those that did. With `verbose`, print every check.
 
-    A finding is a word for its verdict, the evidence and a hint.
+    Each finding is a (label, message, hint) tuple. The label of a passed check is "ok".
     """
-    fine = 0
-    for word, evidence, hint in findings:
-        if word == "fine" and not verbose:
-            fine += 1
-        else:
-            print_stdout(f"  {word:8} {evidence}{f': {hint}' if hint and word != 'fine' else ''}", 11)
-    if fine:
-        print_stdout(f"  {fine} {'check is' if fine == 1 else 'checks are'} fine")
+    passed = 0
+    for label, message, hint in findings:
+        if label == "ok" and not verbose:
+            passed += 1
+            continue
+        print_stdout(f"  {label:8} {message}", 11)
+        if hint and label != "ok":
+            print_stdout(f"{'':11}Next: {hint}", 11)
+    if passed:
+        print_stdout(f"  {pluralize(passed, 'check')} passed")
 
 
 def table(columns: Sequence[str], rows: Iterable[Sequence[str]], width: int = 0) -> list[str]:
     """
-    The lines of a table without borders, or of a block for each row where the table is wider than the terminal.
+    Return the lines of a borderless table.
 
-    `width`: that of the terminal, 0 for none.
+    If the table is wider than `width`, each row becomes a block of key-value lines instead. A width of 0 is unlimited.
     """
     cells = [[escape_control_chars(cell) for cell in row] for row in rows]
     widths = [max(map(len, column)) for column in zip(columns, *cells, strict=True)]
-    lines = [_row(row, widths) for row in (columns, *cells)]
+    lines = [_format_row(row, widths) for row in (columns, *cells)]
     if not width or max(map(len, lines)) <= width:
         return lines
-    others = columns[1:]
-    label = max(map(len, others)) + 4
+    keys = columns[1:]
+    indent = max(map(len, keys)) + 4
     blocks = []
     for name, *values in cells:
         blocks.append(name)
-        pairs = zip(others, values, strict=True)
-        blocks += [wrap_line(f"  {key.lower():{label - 2}}{value}", width, label) for key, value in pairs if value]
+        pairs = zip(keys, values, strict=True)
+        blocks += [wrap_line(f"  {key.lower():{indent - 2}}{value}", width, indent) for key, value in pairs if value]
     return "\n".join(blocks).split("\n")
 
 
-def _row(cells: Sequence[str], widths: Sequence[int]) -> str:
+def _format_row(cells: Sequence[str], widths: Sequence[int]) -> str:
     return "  ".join(f"{cell:{width}}" for cell, width in zip(cells, widths, strict=True)).rstrip()
 
 
 @cache
 def stderr_console() -> Console:
-    """The console that draws progress. Names from outside are neither markup nor emoji."""
+    """Return the console for progress output. Markup and emoji are disabled, because member names are untrusted."""
     from rich.console import Console
 
     return Console(stderr=True, soft_wrap=True, highlight=False, markup=False, emoji=False)
@@ -182,19 +221,19 @@ def stderr_console() -> Console:
 
 @asynccontextmanager
 async def spinner(text: str) -> AsyncIterator[None]:
-    """Shows within a second why the command waits: a spinner on a terminal, elsewhere a line."""
+    """Show `text` if the block takes more than a moment: with a spinner on a terminal, otherwise as a plain line."""
     import asyncio
 
-    telling = asyncio.create_task(_tell_soon(text))
+    task = asyncio.create_task(_show_spinner_after_delay(text))
     try:
         yield
     finally:
-        telling.cancel()
+        task.cancel()
         with suppress(asyncio.CancelledError):
-            await telling
+            await task
 
 
-async def _tell_soon(text: str) -> None:
+async def _show_spinner_after_delay(text: str) -> None:
     import asyncio
 
     await asyncio.sleep(_SOON)
@@ -203,3 +242,45 @@ async def _tell_soon(text: str) -> None:
         return
     with stderr_console().status(escape_control_chars(text)):
         await asyncio.Event().wait()
+
+
+def open_prompt_input(*, stdin_is_data: bool) -> int | None:
+    """
+    Return a new file descriptor for reading a reply from the user, or None if the session is not interactive.
+
+    If stdin carries the command's data, the reply is read from the controlling terminal instead.
+    """
+    if not sys.stderr.isatty():
+        return None
+    if sys.stdin and sys.stdin.isatty():
+        return os.dup(sys.stdin.fileno())
+    if stdin_is_data:
+        with suppress(OSError):  # no controlling terminal
+            return os.open("/dev/tty", os.O_RDONLY)
+    return None
+
+
+async def prompt(text: str, descriptor: int) -> str:
+    """Print `text` on stderr, read one line from a terminal, and return it stripped. Return "" at end of input."""
+    import asyncio
+    from concurrent.futures import Future
+    from threading import Thread
+
+    reply: Future[bytes] = Future()
+    reply.set_running_or_notify_cancel()
+
+    def read_line() -> None:
+        try:
+            reply.set_result(os.read(descriptor, 1024))
+        except OSError:
+            reply.set_result(b"")
+
+    print(text, end="", file=sys.stderr, flush=True)
+    # Not `asyncio.to_thread`: after Ctrl-C, the event loop would wait for that thread until the user presses Enter.
+    Thread(target=read_line, daemon=True).start()
+    line = b""
+    try:
+        line = await asyncio.wrap_future(reply)
+    finally:
+        print("" if line.endswith(b"\n") else "\n", file=sys.stderr, flush=True)
+    return line.decode(errors="replace").strip()

@@ -1,4 +1,4 @@
-"""memberflow up"""
+"""The `memberflow up` command."""
 
 from __future__ import annotations
 
@@ -22,27 +22,37 @@ if TYPE_CHECKING:
 def up(
     clusters: Annotated[
         Path | None,
-        typer.Option("--clusters", metavar="FILE", help="The clusters file (default: as for `memberflow worker`)."),
+        typer.Option(
+            "--clusters",
+            metavar="FILE",
+            help="Path to the clusters file (default: the same as for `memberflow worker`).",
+        ),
     ] = None,
     port: Annotated[
         int | None,
-        typer.Option("--port", metavar="PORT", min=1, max=65535, help="Open Temporal to every user of this machine."),
+        typer.Option(
+            "--port",
+            metavar="PORT",
+            min=1,
+            max=65535,
+            help="Expose Temporal on this port to every user of this machine.",
+        ),
     ] = None,
     ui_port: Annotated[
         int | None,
-        typer.Option("--ui-port", metavar="PORT", min=1, max=65535, help="Port of Temporal's UI (default: 8233)."),
+        typer.Option("--ui-port", metavar="PORT", min=1, max=65535, help="Port for the Temporal UI (default: 8233)."),
     ] = None,
     detach: Annotated[
-        bool, typer.Option("--detach", "-d", help="Return when a worker runs. `memberflow down` stops it.")
+        bool, typer.Option("--detach", "-d", help="Run in the background until `memberflow down`.")
     ] = False,
     output: Output = None,
     json: Json = False,
 ) -> None:
     """
-    Run Temporal, with its UI, and a worker on this machine, for your own clusters.
+    Run a local Temporal dev server, its UI and a worker.
 
-    Where no Temporal is configured, every command does this by itself, and it ends when nothing needs it any more.
-    Started by `up`, it runs until Ctrl-C or `memberflow down`. Its data outlives restarts.
+    If no Temporal is configured, other commands start these automatically, and they stop when idle. With `up`, they run
+    until Ctrl-C or `memberflow down`. Their data survives restarts.
     """
     from memberflow.cli.session import local_temporal
     from memberflow.client.errors import USAGE, CommandError
@@ -51,57 +61,57 @@ def up(
 
     file = (clusters or clusters_file()).absolute()
     if not file.exists():
-        raise CommandError(USAGE, f"there is no clusters file {file}", "`memberflow setup CLUSTER` writes one")
+        raise CommandError(USAGE, f"clusters file {file} not found", "create it: `memberflow setup CLUSTER`")
     local_temporal.background = start(state_dir(), file, port, ui_port)
-    told = local_temporal.background.info | {"clusters_file": realpath(local_temporal.background.info["clusters_file"])}
-    asked = {"clusters_file": realpath(file), "port": port, "ui_port": ui_port}
-    different = [name for name, value in asked.items() if value not in (None, told[name])]
-    if different:
-        has = ", ".join(f"{name.replace('_', ' ')}: {told[name] or 'none'}" for name in different)
-        text = f"it runs already with other options ({has})"
-        raise CommandError(USAGE, text, "stop it with `memberflow down` first")
+    info = local_temporal.background.info
+    actual = info | {"clusters_file": realpath(info["clusters_file"])}
+    requested = {"clusters_file": realpath(file), "port": port, "ui_port": ui_port}
+    if conflicts := [name for name, value in requested.items() if value not in (None, actual[name])]:
+        options = ", ".join(f"{name.replace('_', ' ')}: {actual[name] or 'none'}" for name in conflicts)
+        message = f"the dev server is already running with different options ({options})"
+        raise CommandError(USAGE, message, "stop it first: `memberflow down`")
     if is_temporal_configured():
-        print_stderr("Other commands use the Temporal that is configured, and not this one.")
+        print_stderr("Warning: another Temporal is configured, so other commands will not use this dev server.")
     local_temporal.background.use()
     run(_up(local_temporal.background, detach=detach), json=json, output=output)
 
 
 async def _up(background: Background, *, detach: bool) -> int:
-    """Returns when a worker runs. In the foreground it returns when all has ended, and ends all on Ctrl-C."""
+    """Wait for the worker to start. Unless `detach` is set, then block until the server exits or Ctrl-C stops it."""
     import asyncio
 
-    from memberflow.cli.session import with_worker
+    from memberflow.cli.session import connect_with_worker
     from memberflow.client.errors import DONE
 
     try:
-        await with_worker()
+        await connect_with_worker()
         background.keep()
-        _tell(background)
+        _print_server_info(background)
         if detach:
             return DONE
         await asyncio.Event().wait()
     except asyncio.CancelledError:
         if detach:
             raise
-        end = background.end()
-        if end is None:
-            asyncio.get_running_loop().remove_reader(background.connection)  # its end is no surprise any more
+        exit_error = background.end()
+        if exit_error is None:
+            asyncio.get_running_loop().remove_reader(background.connection)  # the exit is expected now
             await asyncio.to_thread(background.stop)
-        elif end.code != DONE:
+        elif exit_error.code != DONE:
             raise
-    print_stderr("stopped, and the data is kept")
+    print_stderr("Stopped the dev server. Its data is kept.")
     return DONE
 
 
-def _tell(background: Background) -> None:
-    from memberflow.cli.session import OPEN, describe_ui_address
+def _print_server_info(background: Background) -> None:
+    from memberflow.cli.session import NOT_ISOLATED_WARNING, describe_ui_address
 
-    told = background.info
-    if print_structured(told):
+    info = background.info
+    if print_structured(info):
         return
-    print_stderr(f"Temporal and a worker run for {told['clusters_file']}")
+    print_stderr(f"A local Temporal dev server and a worker are running for {info['clusters_file']}")
     print_stderr(describe_ui_address(background))
-    if told["port"]:
-        print_stderr(f"Port {told['port']} is open: every user of this machine can change these clusters.")
-    elif not told["isolated"]:
-        print_stderr(OPEN)
+    if info["port"]:
+        print_stderr(f"Warning: every user of this machine can change these clusters through port {info['port']}.")
+    elif not info["isolated"]:
+        print_stderr(NOT_ISOLATED_WARNING)

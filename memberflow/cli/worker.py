@@ -1,4 +1,4 @@
-"""memberflow worker"""
+"""The `memberflow worker` command."""
 
 from __future__ import annotations
 
@@ -21,7 +21,9 @@ def worker(
     serve: Annotated[
         list[str] | None,
         typer.Option(
-            "--serve", metavar="QUEUE", help="Activity queue to poll (repeatable, default: the workflow queue alone)."
+            "--serve",
+            metavar="QUEUE",
+            help="Activity task queue to poll (repeatable; default: only the workflow task queue).",
         ),
     ] = None,
     deployment: Annotated[
@@ -29,17 +31,19 @@ def worker(
         typer.Option(
             "--deployment",
             metavar="NAME",
-            help="Temporal worker deployment of this worker. Its build ID is memberflow's version.",
+            help="Temporal worker deployment to join. The build ID is the memberflow version.",
         ),
     ] = "",
     metrics: Annotated[
         str,
         typer.Option(
-            "--metrics", metavar="HOST:PORT", help="Address of /metrics, /healthz and /readyz (default: none of them)."
+            "--metrics",
+            metavar="HOST:PORT",
+            help="Serve /metrics, /healthz and /readyz on this address (default: disabled).",
         ),
     ] = "",
 ) -> None:
-    """Run the worker: it reads the clusters file, runs the workflows and speaks to etcd."""
+    """Run a worker, which executes the workflows and connects to etcd."""
     from worker import main as run_worker
 
     run_worker(serve or [], deployment, metrics)

@@ -1,1 +1,1 @@
-"""Speaks to Temporal about changes, for everything outside a worker. Nothing here draws on a terminal."""
+"""Client code that starts, observes and controls changes through Temporal. Terminal output belongs in `cli`."""

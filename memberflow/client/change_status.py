@@ -1,4 +1,4 @@
-"""One look at a change from outside: Temporal's record, the change's own view, and the figures of its activities."""
+"""The status of a change, assembled from Temporal's description, the `progress` query and activity heartbeats."""
 
 from __future__ import annotations
 
@@ -17,6 +17,8 @@ from memberflow.client.connect import ACTIVITY_TASKS, no_worker_hint, recent_pol
 from memberflow.client.errors import FAILED, STILL_RUNNING, UNAVAILABLE, CommandError, is_not_allowed
 from memberflow.client.outcomes import read_final_outcome, synthesize_outcome
 from memberflow.client.runs import QUERY_ERRORS, Handle, Run, describe
+from memberflow.membership.codes import Code
+from memberflow.membership.failures import Failure
 from memberflow.membership.model import MemberEnv, SyncProgress
 from memberflow.membership.reason import Reason
 from memberflow.messages.ids import APPLY, describe_change, parse_change_id
@@ -25,179 +27,217 @@ from memberflow.messages.validation import format_validation_error
 from memberflow.messages.views import ChangeView
 from memberflow.settings import read_settings
 
-# A worker answers a query at once. One that has just died costs so long.
-_QUERY_DEADLINE = timedelta(seconds=2)
-# Seconds. A worker takes an activity at once. After this long it is overdue.
-_TAKEN_WITHIN = 5.0
+# A live worker responds to a query immediately, so this only bounds the time lost to a worker that has just died.
+_QUERY_TIMEOUT = timedelta(seconds=2)
+# Workers normally pick up an activity immediately. One that stays scheduled for this many seconds is reported.
+_UNCLAIMED_REPORT_DELAY = 5.0
+# These waits depend on another workflow, so their heartbeats carry a reason but no measurements.
+_WAITS_WITHOUT_PROGRESS = frozenset({Code.QUEUED, Code.LOCK_GRACE_PERIOD, Code.PAUSED, Code.AWAITING_OTHER_CHANGE})
 
 _VIEW = TypeAdapter(ChangeView)
 _HANDOVER: TypeAdapter[MemberEnv | None] = TypeAdapter(MemberEnv | None)
-_PROGRESS = TypeAdapter(SyncProgress)
+_PROGRESS_ADAPTER = TypeAdapter(SyncProgress)
 
 
 @dataclass(frozen=True)
 class ChangeStatus:
-    """The result of one look at a change."""
+    """A point-in-time status of a change or an apply."""
 
     run: Run
-    #: The change's own view. None: it has none, or no worker answered.
+    #: The result of the `progress` query. None if it was not queried or no worker responded.
     view: ChangeView | None
-    #: The live figures of a sync. None: no activity reports any.
+    #: The measurements in the latest heartbeat. None if no pending activity reports any.
     progress: SyncProgress | None
-    #: The condition that the change waits for. Empty: it waits for nothing.
+    #: A description of what the change is waiting for. Empty if it is not waiting.
     waiting_for: str
-    #: The number of calls to Temporal in this look.
+    #: The number of Temporal requests made to read this status.
     calls: int
-    #: The end of the change. None while it is open.
+    #: The final outcome. None while the change is open.
     end: Outcome | None = None
-    #: The change that an apply waits for. None for a change, and while no change of the apply runs.
+    #: For an apply, the status of the change it is currently running. Otherwise None.
     running: ChangeStatus | None = None
-    #: No worker has answered for a while.
+    #: Whether no worker has responded to queries for several seconds.
     silent: bool = False
-    #: An activity that no worker had taken at this look, and the first such look on the monotonic clock.
-    untaken: tuple[str, float] = ("", 0.0)
+    #: The activity attempt that no worker has picked up, and the monotonic time at which it was first observed.
+    untaken: tuple[str, float] | None = None
+    #: The `Code` of the wait that `waiting_for` describes. Empty if the change is not waiting.
+    wait_code: str = ""
 
     @property
     def has_added(self) -> bool:
-        """Whether the change has added its new member, which is still there."""
+        """Whether the change has added its new member and is not rolling it back."""
         return self.view is not None and "add" in self.view.seconds and self.view.stage != "rollback"
 
     @property
     def member_env_invalid_reason(self) -> str:
-        """Why no member may be started with the change's handover. Empty while it may be used."""
+        """Why the member env must not be used, phrased to follow the change's name. Empty if it is usable."""
         if self.end:
             return "" if self.end.outcome in SUCCESSES else "did not succeed"
         if self.view and self.view.stage == "rollback":
             return "is being rolled back"
-        too_late = self.view is not None and self.view.stage == "verify-promotion"
-        return "is being cancelled" if self.run.cancel_requested and not too_late else ""
+        is_promoted = self.view is not None and self.view.stage == "verify-promotion"
+        return "is being cancelled" if self.run.cancel_requested and not is_promoted else ""
 
 
-async def read_change_status(client: Client, handle: Handle, known: ChangeStatus | None = None) -> ChangeStatus:
+async def read_change_status(client: Client, handle: Handle, previous: ChangeStatus | None = None) -> ChangeStatus:
     """
-    StatusChecks at a change once, or at an apply and its running change.
+    Read the status of a change, or of an apply and the change it is running.
 
-    The view depends on the history alone. When that has not grown since `known`, the view is not asked for again.
+    The view is a function of the workflow history, so the view of `previous` is reused if the history has not grown.
     """
     run = await describe(client, handle)
-    same = known and known.view and _history(known.run) == _history(run)
-    # A cancelled change has no outcome, so its figures come from the view.
-    asks = not same and (run.is_open or run.status == "canceled")
-    view = known.view if known and same else await _view(handle) if asks else None
-    progress, waiting_for = await heartbeat(client, run)
-    pending = next((p for p in run.activities if _is_scheduled(p)), None)
-    untaken = _untaken(pending, known)
-    if pending:
-        waiting_for = await _why_untaken(client, pending, untaken[1]) or waiting_for
-    waiting_for = waiting_for or (view.waiting_for if view else "")
-    seen = ChangeStatus(run, view, progress, waiting_for, 1 + asks + bool(pending), untaken=untaken)
+    cached_view = previous.view if previous and _history_position(previous.run) == _history_position(run) else None
+    # A cancelled workflow has no result, so its outcome is built from the view.
+    needs_query = cached_view is None and (run.is_open or run.status == "canceled")
+    view = await _query_view(handle) if needs_query else cached_view
+    progress, wait = await heartbeat(client, run)
+    scheduled = next((pending for pending in run.activities if _is_scheduled(pending)), None)
+    unclaimed = None
+    if scheduled:
+        unclaimed = _track_unclaimed(scheduled, previous)
+        wait = await _explain_unclaimed(client, scheduled, unclaimed[1]) or wait
+    if wait is None and view and view.waiting_for:
+        wait = Reason(view.waiting_for, code=view.wait_code)
+    status = ChangeStatus(
+        run,
+        view,
+        progress,
+        waiting_for=wait.message if wait else "",
+        wait_code=wait.code if wait else "",
+        calls=1 + needs_query + bool(scheduled),
+        untaken=unclaimed,
+    )
     if not run.is_open:
-        return replace(seen, end=await read_final_outcome(client, run, view))
+        return replace(status, end=await read_final_outcome(client, run, view))
     if parse_change_id(handle.id)[1] == APPLY and run.children:
-        before, workflow_id = known.running if known else None, next(iter(run.children))
-        same_change = before if before and before.run.workflow_id == workflow_id else None
-        running = await read_change_status(client, client.get_workflow_handle(workflow_id), same_change)
-        return replace(seen, running=running, calls=seen.calls + running.calls)
-    return seen
+        child_id = next(iter(run.children))
+        previous_child = previous.running if previous else None
+        if previous_child and previous_child.run.workflow_id != child_id:
+            previous_child = None
+        child = await read_change_status(client, client.get_workflow_handle(child_id), previous_child)
+        return replace(status, running=child, calls=status.calls + child.calls)
+    return status
 
 
-def outcome_so_far(seen: ChangeStatus, kind: OutcomeKind | None = None) -> Outcome:
-    """The outcome of a change that goes on: `kind`, or otherwise `added` or `started`."""
-    reason = Reason(seen.waiting_for) if seen.waiting_for else None
-    return synthesize_outcome(seen.run, seen.view, kind or ("added" if seen.has_added else "started"), reason)
+def outcome_so_far(status: ChangeStatus, kind: OutcomeKind | None = None) -> Outcome:
+    """Return an interim outcome for a change that is still running. `kind` defaults to `added` or `started`."""
+    # A wait is not a failure, so its code goes into `wait_code` and stays out of the reason.
+    reason = Reason(status.waiting_for) if status.waiting_for else None
+    kind = kind or ("added" if status.has_added else "started")
+    return synthesize_outcome(status.run, status.view, kind, reason, wait_code=status.wait_code or None)
 
 
-async def read_member_env(client: Client, seen: ChangeStatus) -> MemberEnv | None:
+async def read_member_env(client: Client, status: ChangeStatus) -> MemberEnv | None:
     """
-    The values for the first start of the new member, which the change itself returns. None while there are none to use.
+    Query a change for the member env of its new member. Return None if there is no usable one.
 
-    Raises CommandError with UNAVAILABLE when no worker answers, and with FAILED for values that no change gives out.
+    Raises CommandError with UNAVAILABLE if no worker responds, with STILL_RUNNING if the change is paused, and with
+    FAILED if the response is not one that a genuine change could have returned.
     """
-    if seen.member_env_invalid_reason or parse_change_id(seen.run.workflow_id)[1] not in ("join", "replace"):
+    _, operation, member = parse_change_id(status.run.workflow_id)
+    if status.member_env_invalid_reason or operation not in ("join", "replace"):
         return None
-    if seen.run.unpause:
-        name = describe_change(seen.run.workflow_id)
-        raise CommandError(STILL_RUNNING, f"{name} is paused in Temporal, and gives no values", seen.run.unpause)
-    handle: Handle = client.get_workflow_handle(seen.run.workflow_id, run_id=seen.run.run_id)
-    why = ""
+    if status.run.unpause:
+        message = f"cannot read the member env while {describe_change(status.run.workflow_id)} is paused in Temporal"
+        raise CommandError(STILL_RUNNING, message, status.run.unpause, reason_code=Code.PAUSED)
+    handle: Handle = client.get_workflow_handle(status.run.workflow_id, run_id=status.run.run_id)
     try:
-        found = _HANDOVER.validate_python(await handle.query("member_env", rpc_timeout=_QUERY_DEADLINE))
-        if found and found.name != parse_change_id(handle.id)[2]:
-            why = f"name: {found.name!r} is another member"
+        member_env = _HANDOVER.validate_python(await handle.query("member_env", rpc_timeout=_QUERY_TIMEOUT))
     except ValidationError as error:
-        why = format_validation_error(error)
+        raise _invalid_member_env_error(handle.id, format_validation_error(error)) from None
     except QUERY_ERRORS as error:
+        message = f"no worker responded to the member env query of {handle.id}: {error}"
         hint = no_worker_hint(read_settings())
-        raise CommandError(UNAVAILABLE, f"no worker answers for the handover of {handle.id}: {error}", hint) from None
-    if why:
-        hint = "find out who started this workflow, and end it"
-        raise CommandError(FAILED, f"{handle.id} answers with a handover that no change gives out ({why})", hint)
-    return found
+        raise CommandError(UNAVAILABLE, message, hint, reason_code=Failure.NO_WORKER) from None
+    if member_env and member_env.name != member:
+        raise _invalid_member_env_error(handle.id, f"it is for a different member, {member_env.name!r}")
+    return member_env
 
 
-async def heartbeat(client: Client, run: Run) -> tuple[SyncProgress | None, str]:
-    """The live figures and the reason of the pending wait. Otherwise the error for which Temporal repeats a look."""
+async def heartbeat(client: Client, run: Run) -> tuple[SyncProgress | None, Reason | None]:
+    """
+    Return the progress and the wait reason that the run's pending activities report. Either may be None.
+
+    Without a current heartbeat, the reason is the error for which Temporal is retrying an activity.
+    """
     for pending in run.activities:
-        if _rests_after_an_error(pending):
+        if _is_backing_off(pending):
             break
         payloads = pending.heartbeat_details.payloads
         details = await client.data_converter.decode(payloads) if payloads else []
-        if details and isinstance(details[0], str):
-            return None, details[0]
+        if not details:
+            continue
+        if isinstance(details[0], str):
+            return None, None  # a mutation, which heartbeats a text and its recipient's ID
         try:
-            if details and details[0]:
-                progress = _PROGRESS.validate_python(details[0])
-                return progress, progress.reason
+            progress = _PROGRESS_ADAPTER.validate_python(details[0])
         except ValidationError:
             continue
+        wait = Reason(progress.reason, code=progress.code) if progress.reason else None
+        return (None if progress.code in _WAITS_WITHOUT_PROGRESS else progress), wait
     for pending in run.activities:
         if pending.last_failure.message:
             error: Any = await client.data_converter.decode_failure(pending.last_failure)  # a plugin may encrypt it
-            return None, f"a look fails: {error.message}"
-    return None, ""
+            return None, Reason(f"retrying a failed status check ({error.message})", code=Code.STATUS_CHECK_FAILING)
+    return None, None
 
 
-def _history(run: Run) -> tuple[str, int]:
+def _invalid_member_env_error(workflow_id: str, problem: str) -> CommandError:
+    message = f"{workflow_id} returned an invalid member env ({problem})"
+    return CommandError(FAILED, message, "find out who started this workflow, and terminate it")
+
+
+def _history_position(run: Run) -> tuple[str, int]:
     return run.run_id, run.info.history_length
 
 
-async def _view(handle: Handle) -> ChangeView | None:
+async def _query_view(handle: Handle) -> ChangeView | None:
     try:
-        answer: Any = await handle.query("progress", rpc_timeout=_QUERY_DEADLINE)
-        return _VIEW.validate_python(answer)
+        response: Any = await handle.query("progress", rpc_timeout=_QUERY_TIMEOUT)
+        return _VIEW.validate_python(response)
     except QUERY_ERRORS:
         return None
 
 
 def _is_scheduled(pending: PendingActivityInfo) -> bool:
-    """Whether the activity waits for a worker, or for its next attempt."""
+    """Return whether the activity is waiting for a worker or for its next attempt."""
     return pending.state == PendingActivityState.PENDING_ACTIVITY_STATE_SCHEDULED
 
 
-def _rests_after_an_error(pending: PendingActivityInfo) -> bool:
-    """Whether an error ended the last attempt, so that its heartbeat is outdated. The death of a worker is no error."""
+def _is_backing_off(pending: PendingActivityInfo) -> bool:
+    """
+    Return whether the activity is waiting to be retried after an error, which makes its last heartbeat stale.
+
+    An attempt that timed out because its worker died does not count.
+    """
     return _is_scheduled(pending) and pending.last_failure.HasField("application_failure_info")
 
 
-def _untaken(pending: PendingActivityInfo | None, known: ChangeStatus | None) -> tuple[str, float]:
-    """The value of `ChangeStatus.untaken`. Temporal's stamps can't be compared with this machine's clock."""
-    if pending is None:
-        return "", 0.0
+def _track_unclaimed(pending: PendingActivityInfo, previous: ChangeStatus | None) -> tuple[str, float]:
+    """
+    Return a key for this activity attempt and the monotonic time at which it was first observed.
+
+    Temporal's own timestamps are of no use here, because this machine's clock may differ from the server's.
+    """
     attempt = f"{pending.activity_id}/{pending.attempt}"
-    return known.untaken if known and known.untaken[0] == attempt else (attempt, time.monotonic())
+    if previous and previous.untaken and previous.untaken[0] == attempt:
+        return previous.untaken
+    return attempt, time.monotonic()
 
 
-async def _why_untaken(client: Client, pending: PendingActivityInfo, since: float) -> str:
-    """Why no worker has taken the activity, with its task queue. Empty where one may take it at any moment."""
-    queue, untaken = pending.activity_options.task_queue.name, ""
-    if time.monotonic() - since >= _TAKEN_WITHIN and not _rests_after_an_error(pending):
-        untaken = f"no worker has taken {pending.activity_type.name} from the task queue {queue!r} yet"
+async def _explain_unclaimed(client: Client, pending: PendingActivityInfo, first_observed: float) -> Reason | None:
+    """Return why no worker has picked up the activity, or None if one is likely to do so at any moment."""
+    queue = pending.activity_options.task_queue.name
+    overdue = None
+    if time.monotonic() - first_observed >= _UNCLAIMED_REPORT_DELAY and not _is_backing_off(pending):
+        message = f"no worker has picked up {pending.activity_type.name} from task queue {queue!r} yet"
+        overdue = Reason(message, code=Code.AWAITING_WORKER)
     try:
         if not queue or await recent_pollers(client, queue, ACTIVITY_TASKS):
-            return untaken
+            return overdue
     except RPCError as error:
         if is_not_allowed(error):
-            return untaken
+            return overdue
         raise
-    command = f"memberflow worker --serve {queue}"
-    return f"no worker polls the task queue {queue!r} of this cluster: `{command}`"
+    message = f"no worker is polling this cluster's task queue {queue!r}; run `memberflow worker --serve {queue}`"
+    return Reason(message, code=Code.AWAITING_WORKER)

@@ -1,4 +1,4 @@
-"""The connection to Temporal, and the workers that poll there."""
+"""Connecting to Temporal, and finding out which workers poll a task queue."""
 
 from __future__ import annotations
 
@@ -20,24 +20,25 @@ from memberflow.client.errors import (
     UNAVAILABLE,
     USAGE,
     CommandError,
+    access_denied_error,
     is_not_allowed,
-    not_allowed,
     summarize_rpc_error,
     unavailable_hint,
 )
 from memberflow.client.payloads import DATA_CONVERTER
+from memberflow.membership.failures import Failure
 from memberflow.settings import Settings, quiet_runtime
 
-# Seconds.
+# In seconds.
 CONNECT_DEADLINE = 8.0
-# A poll lasts for a minute at most, and the next one begins at once.
-_POLLS_WITHIN = 70
+# In seconds. A long poll lasts at most a minute, and a live worker starts the next one immediately.
+_MAX_POLLER_AGE = 70
 WORKFLOW_TASKS = TaskQueueType.TASK_QUEUE_TYPE_WORKFLOW
 ACTIVITY_TASKS = TaskQueueType.TASK_QUEUE_TYPE_ACTIVITY
 
 
 def caller() -> str:
-    """`user@host` of this process, for the audit trail. In a container the user may be a number."""
+    """Return `user@host` for the audit trail. In a container, the user may be a numeric UID."""
     try:
         user = getpass.getuser()
     except (KeyError, OSError):
@@ -47,69 +48,69 @@ def caller() -> str:
 
 async def connect(settings: Settings, runtime: Runtime | None = None) -> Client:
     """
-    Connects to Temporal within seconds. Without `runtime` it has a runtime without metrics.
+    Connect to Temporal. The default `runtime` exports no metrics.
 
-    Raises CommandError: with UNAVAILABLE when the server does not answer, with USAGE when it refuses the caller, or
-    when none is configured.
+    Raises CommandError with UNAVAILABLE if the server does not respond in time, and with USAGE if it denies access or
+    the connection is not configured correctly.
     """
     if not settings.address:
         if settings.clusters_file.exists():
-            hint = "set TEMPORAL_ADDRESS, or run `memberflow up`, which has a worker of its own"
-            raise CommandError(USAGE, "no Temporal is configured", hint)
-        hint = "`memberflow setup CLUSTER` writes it. Or set TEMPORAL_ADDRESS, where workers have the file"
-        raise CommandError(USAGE, f"there is no clusters file {settings.clusters_file}", hint)
+            hint = "set TEMPORAL_ADDRESS, or run `memberflow up` to start a local Temporal dev server and a worker"
+            raise CommandError(USAGE, "no Temporal server is configured", hint)
+        hint = "create it with `memberflow setup CLUSTER`, or set TEMPORAL_ADDRESS to use existing workers"
+        raise CommandError(USAGE, f"clusters file {settings.clusters_file} does not exist", hint)
     runtime = runtime or quiet_runtime()
     options = {"identity": f"memberflow {caller()} {os.getpid()}", **settings.temporal}
     if settings.is_local_temporal:
         proxy = HttpConnectProxyConfig(settings.address)
         options |= {"target_host": "temporal:7233", "http_connect_proxy_config": proxy}
-    deadline = max(CONNECT_DEADLINE, settings.patience)
+    timeout = max(CONNECT_DEADLINE, settings.patience)
     try:
-        async with asyncio.timeout(deadline):
+        async with asyncio.timeout(timeout):
             return await Client.connect(**options, data_converter=DATA_CONVERTER, runtime=runtime)
     except ValueError as error:
-        hint = "correct the TEMPORAL_* variables, or the profile in TEMPORAL_CONFIG_FILE"
-        raise CommandError(USAGE, f"Temporal's configuration: {error}", hint) from None
+        hint = "fix the TEMPORAL_* variables or the profile in TEMPORAL_CONFIG_FILE"
+        raise CommandError(USAGE, f"invalid Temporal configuration: {error}", hint) from None
     except (RuntimeError, TimeoutError, RPCError) as error:
         if is_not_allowed(error):
-            raise not_allowed(error) from error
-        why = plain_reason(str(error)) or f"no answer within {deadline:.0f} s"
-        message = f"Temporal at {settings.address} is out of reach: {why}"
+            raise access_denied_error(error) from error
+        cause = plain_reason(str(error)) or f"no response within {timeout:.0f}s"
+        message = f"Temporal at {settings.address} is unreachable: {cause}"
         raise CommandError(UNAVAILABLE, message, unavailable_hint(settings)) from error
 
 
-def plain_reason(text: str) -> str:
-    """The reason in words, from the SDK's dump of its types."""
-    if "InvalidContentType" in text:
-        return "it speaks no TLS, and TEMPORAL_TLS or a certificate asks for it"
-    if "http2 error" in text:
-        return "no Temporal answers at this port, or one that wants TLS. The UI has another port than Temporal (7233)"
-    found = re.search(r'(?:message|error): "([^"]+)"', text) or re.search(r"Caused by:\s+(.+)", text)
-    return found[1] if found else text
+def plain_reason(sdk_error: str) -> str:
+    """Extract a readable cause from the SDK's connection error, which is a debug dump of its Rust types."""
+    if "InvalidContentType" in sdk_error:
+        return "the server does not use TLS, but TEMPORAL_TLS or a configured certificate requires it"
+    if "http2 error" in sdk_error:
+        return "the server requires TLS, or this is not Temporal's gRPC port (7233 by default, not the UI's port)"
+    match = re.search(r'(?:message|error): "([^"]+)"', sdk_error) or re.search(r"Caused by:\s+(.+)", sdk_error)
+    return match[1] if match else sdk_error
 
 
 async def recent_pollers(
     client: Client, task_queue: str, kind: TaskQueueType.ValueType = WORKFLOW_TASKS
 ) -> dict[str, str]:
     """
-    The workers that poll the queue for this kind of task: their build IDs, by identity.
+    Return the build IDs of the workers that poll a task queue for this kind of task, keyed by worker identity.
 
-    Temporal forgets a worker after five minutes. Its time stamps can only be compared with each other, and not with
-    this machine's clock. So the last worker of a queue is still in the answer five minutes after its end.
+    Temporal lists a poller for five minutes. Its timestamps can be compared with each other but not with this
+    machine's clock, so the last worker of a queue is still returned for five minutes after it has stopped.
     """
     queue = TaskQueue(name=task_queue)
     request = DescribeTaskQueueRequest(namespace=client.namespace, task_queue=queue, task_queue_type=kind)
-    answer = await client.workflow_service.describe_task_queue(request, retry=True)
-    last = max((poller.last_access_time.seconds for poller in answer.pollers), default=0)
+    response = await client.workflow_service.describe_task_queue(request, retry=True)
+    latest_poll = max((poller.last_access_time.seconds for poller in response.pollers), default=0)
     return {
         poller.identity: poller.worker_version_capabilities.build_id
-        for poller in answer.pollers
-        if last - poller.last_access_time.seconds < _POLLS_WITHIN
+        for poller in response.pollers
+        if latest_poll - poller.last_access_time.seconds < _MAX_POLLER_AGE
     }
 
 
 async def workflow_pollers(client: Client, task_queue: str, patience: float) -> dict[str, str]:
-    """As `recent_pollers`, of those that poll for workflows. Waits so many seconds for a worker that is starting."""
+    """Return the `recent_pollers` for workflow tasks, waiting up to the given number of seconds for one to appear."""
     deadline = time.monotonic() + patience
     while True:
         pollers = await recent_pollers(client, task_queue)
@@ -120,25 +121,26 @@ async def workflow_pollers(client: Client, task_queue: str, patience: float) -> 
 
 async def require_worker(client: Client, settings: Settings, hint: str = "") -> str:
     """
-    Raises CommandError with UNAVAILABLE when no worker polls the task queue. `hint` is added to the advice.
+    Raise CommandError with UNAVAILABLE unless a worker is polling the task queue. `hint` is appended to its hint.
 
-    Returns why this could not be checked. Empty when it was checked. A caller without the right to ask goes on all the
-    same.
+    If Temporal denies or does not implement the check, return a note to that effect so that the command can continue.
+    Otherwise return an empty string.
     """
     try:
         if await workflow_pollers(client, settings.task_queue, settings.patience):
             return ""
     except RPCError as error:
         if is_not_allowed(error) or error.status.name == "UNIMPLEMENTED":
-            return f"cannot check whether a worker polls {settings.task_queue!r}: {summarize_rpc_error(error)}"
+            return f"cannot check whether a worker is polling {settings.task_queue!r}: {summarize_rpc_error(error)}"
         raise
     raise CommandError(
         UNAVAILABLE,
-        f"no worker polls the task queue {settings.task_queue!r} in namespace {settings.namespace!r}",
+        f"no worker is polling task queue {settings.task_queue!r} in namespace {settings.namespace!r}",
         "; ".join(part for part in (no_worker_hint(settings), hint) if part),
+        reason_code=Failure.NO_WORKER,
     )
 
 
 def no_worker_hint(settings: Settings) -> str:
-    """The next step where no worker answers."""
-    return unavailable_hint(settings) if settings.is_local_temporal else "start one with `memberflow worker`"
+    """Return the hint to show when no worker responds."""
+    return unavailable_hint(settings) if settings.is_local_temporal else "start a worker with `memberflow worker`"

@@ -1,4 +1,4 @@
-"""Cancels a change, or gives it its go-ahead."""
+"""Cancelling a change, and approving its promotion."""
 
 from __future__ import annotations
 
@@ -9,44 +9,50 @@ from memberflow.client.change_status import ChangeStatus
 from memberflow.client.connect import no_worker_hint
 from memberflow.client.errors import FAILED, STILL_RUNNING, UNAVAILABLE, CommandError, is_no_namespace
 from memberflow.client.runs import Run
+from memberflow.membership.codes import Code
+from memberflow.membership.failures import Failure
 from memberflow.messages.ids import describe_change, parse_change_id
 from memberflow.settings import read_settings
 
 
-async def cancel(client: Client, run: Run, by: str) -> None:
+async def cancel(client: Client, run: Run, requested_by: str) -> None:
     """
-    Asks Temporal to cancel the change, which then takes back all that it can.
+    Request cancellation of a change, which then rolls back as much as it can.
 
-    Raises CommandError with FAILED for a change that has ended.
+    Raises CommandError with FAILED if the change has already finished.
     """
-    _check_open(run)
+    _require_open(run)
     try:
-        await client.get_workflow_handle(run.workflow_id).cancel(reason=f"cancelled by {by}")
-    except RPCError as error:  # it has just ended: a look at it says how
+        await client.get_workflow_handle(run.workflow_id).cancel(reason=f"cancelled by {requested_by}")
+    except RPCError as error:
+        # NOT_FOUND means that the change has just finished. The caller learns its outcome from the next status read.
         if error.status.name != "NOT_FOUND" or is_no_namespace(error):
             raise
 
 
-async def resume(client: Client, run: Run, by: str) -> None:
-    """Lets a change promote its member. Raises CommandError with FAILED for a change that has ended."""
-    _check_open(run)
-    await client.get_workflow_handle(run.workflow_id).signal("resume", by)
+async def resume(client: Client, run: Run, requested_by: str) -> None:
+    """Approve the promotion of a change's new member. Raises CommandError with FAILED if the change has finished."""
+    _require_open(run)
+    await client.get_workflow_handle(run.workflow_id).signal("resume", requested_by)
 
 
-def _check_open(run: Run) -> None:
+def _require_open(run: Run) -> None:
     if not run.is_open:
         cluster, _, member = parse_change_id(run.workflow_id)
-        shows = f"watch {cluster} {member}" if member else f"changes {cluster} --operation apply"
-        raise CommandError(FAILED, f"{describe_change(run.workflow_id)} has ended", f"`memberflow {shows}` shows how")
+        command = f"watch {cluster} {member}" if member else f"changes {cluster} --operation apply"
+        message = f"{describe_change(run.workflow_id)} has already finished"
+        raise CommandError(FAILED, message, f"show its outcome with `memberflow {command}`")
 
 
-def cancel_pending_error(seen: ChangeStatus | None) -> CommandError:
-    """The error where no worker takes a cancel."""
-    if seen and seen.run.unpause:
-        name = describe_change(seen.run.workflow_id)
-        return CommandError(STILL_RUNNING, f"{name} is paused in Temporal, which keeps the cancel", seen.run.unpause)
-    if seen and seen.run.fails:
-        message = f"the workers fail to go on with {describe_change(seen.run.workflow_id)}. Temporal keeps the cancel"
-        return CommandError(UNAVAILABLE, message, "their log says why. Did a later version begin it? Start that again")
-    message = "no worker answers. Temporal keeps the cancel for the next one"
-    return CommandError(UNAVAILABLE, message, no_worker_hint(read_settings()))
+def cancel_pending_error(status: ChangeStatus | None) -> CommandError:
+    """Return the error for a cancellation that Temporal has recorded but no worker is processing."""
+    if status and status.run.unpause:
+        message = f"the cancellation is pending because {describe_change(status.run.workflow_id)} is paused in Temporal"
+        return CommandError(STILL_RUNNING, message, status.run.unpause, reason_code=Code.PAUSED)
+    if status and status.run.fails:
+        change = describe_change(status.run.workflow_id)
+        message = f"the cancellation is pending because the workflow task of {change} keeps failing"
+        hint = "check the worker logs; if a newer version started this change, run a worker of that version"
+        return CommandError(UNAVAILABLE, message, hint)
+    message = "no worker is responding, so the cancellation stays pending until one is available"
+    return CommandError(UNAVAILABLE, message, no_worker_hint(read_settings()), reason_code=Failure.NO_WORKER)

@@ -1,4 +1,4 @@
-"""The exit codes of all commands, and the error that ends a command: any error becomes one."""
+"""Exit codes, and `CommandError`, to which every error is converted before a command exits."""
 
 from __future__ import annotations
 
@@ -23,65 +23,65 @@ STILL_RUNNING = 4
 REFUSED = 5
 INTERRUPTED = 130
 
-# Temporal's status codes. CANCELLED: the SDK's own deadline has passed.
-_AWAY = ("UNAVAILABLE", "DEADLINE_EXCEEDED", "CANCELLED", "RESOURCE_EXHAUSTED")
-# What is away behind a Temporal that answers, by a part of its text (server 1.32).
-_BEHIND = {
+# The gRPC statuses that indicate a Temporal outage. The SDK reports CANCELLED when its own deadline expires.
+_OUTAGE_STATUSES = ("UNAVAILABLE", "DEADLINE_EXCEEDED", "CANCELLED", "RESOURCE_EXHAUSTED")
+# The component that is down behind a responsive Temporal frontend, by a substring of its error (server 1.32).
+_FAILED_COMPONENT_BY_ERROR = {
     "operation failed": "its database",
     "shard status unknown": "its database",
     "no usable database connection": "its database",
     "driver: bad connection": "its database",
-    "Error while dialing": "one of its servers",
-    "Not enough hosts": "one of its servers",
+    "Error while dialing": "one of its services",
+    "Not enough hosts": "one of its services",
 }
-_NOT_ALLOWED = ("PERMISSION_DENIED", "UNAUTHENTICATED")
-# The SDK's connect reports these only in words.
-_NOT_ALLOWED_WORDS = ("PermissionDenied", "Unauthenticated")
-
-_CHECK_ACCESS = "check TEMPORAL_API_KEY, TEMPORAL_TLS and the client certificate, and their rights in this namespace"
+_ACCESS_DENIED_STATUSES = ("PERMISSION_DENIED", "UNAUTHENTICATED")
+# While connecting, the SDK reports these statuses only in the error text.
+_ACCESS_DENIED_SUBSTRINGS = ("PermissionDenied", "Unauthenticated")
 
 
 class CommandError(Exception):
-    """Ends a command with an exit code, after a message and the next step on stderr."""
+    """An error that makes a command print a message and a hint on stderr, and exit."""
 
-    def __init__(self, code: int, message: str = "", hint: str = "") -> None:
+    def __init__(self, code: int, message: str = "", hint: str = "", reason_code: str = "") -> None:
         super().__init__(message)
+        #: The exit code.
         self.code = code
         self.message = message
         self.hint = hint
+        #: The stable name of the cause: a `Failure`, a `Code` or a `MemberflowError.name`. Empty if it has none.
+        self.reason_code = reason_code
 
 
 def end_process(code: int) -> NoReturn:
     """
-    Ends the process at once with this exit code, without the interpreter's shutdown.
+    Exit immediately with this exit code, skipping interpreter shutdown.
 
-    A short-lived process that used Temporal's SDK can crash while the interpreter shuts down (sdk-python#300).
-    Skipping the shutdown keeps the exit code right. Functions of `atexit` run: a plugin may send its last data
-    there.
+    A short-lived process that has used the Temporal SDK can crash during interpreter shutdown (sdk-python#300), which
+    would change the exit code. `atexit` handlers still run, because a plugin may flush its data there.
     """
     for stream in (sys.stdout, sys.stderr):
         try:
             stream.flush()
         except BrokenPipeError:
-            pass  # its reader has heard enough
+            pass  # the reader closed the pipe, as `head` does
         except OSError as error:
             code = code or FAILED
-            os.write(2, f"memberflow: the answer can't be written: {error.strerror}\n".encode())
-    atexit._run_exitfuncs()  # noqa: SLF001  (as `multiprocessing` does, which also ends by `os._exit`)
+            os.write(2, f"Error: cannot write the output: {error.strerror}\n".encode())
+    atexit._run_exitfuncs()  # noqa: SLF001  (`multiprocessing` does the same before its `os._exit`)
     os._exit(code)
 
 
 def command_error(error: Exception) -> CommandError:
-    """The CommandError for any error. An unexpected error is printed with its traceback first."""
+    """Convert any exception to a CommandError. For an unexpected exception, print its traceback first."""
     from temporalio.service import RPCError
 
     match error:
         case CommandError():
             return error
         case MemberflowError():
-            return CommandError(USAGE, str(error), error.hint)
+            return CommandError(USAGE, str(error), error.hint, reason_code=error.name)
         case RPCError():
-            return _temporal_error(error)
+            return _convert_rpc_error(error)
         case BrokenPipeError():
             return CommandError(FAILED)
         case OSError():
@@ -89,13 +89,12 @@ def command_error(error: Exception) -> CommandError:
     import traceback
 
     traceback.print_exception(error)
-    return CommandError(
-        FAILED, f"unexpected error: {type(error).__name__}: {error}", "this is a bug of memberflow: please report it"
-    )
+    hint = "report this as a bug in memberflow, and include the traceback"
+    return CommandError(FAILED, f"unexpected {type(error).__name__}: {error}", hint)
 
 
 def is_no_namespace(error: RPCError) -> bool:
-    """Whether the namespace is missing. NOT_FOUND alone can also mean a workflow or a task queue."""
+    """Return whether the namespace does not exist. NOT_FOUND alone can also refer to a workflow or a task queue."""
     from temporalio.api.errordetails.v1 import NamespaceNotFoundFailure
 
     details = error.grpc_status.details if error.status.name == "NOT_FOUND" else ()
@@ -103,37 +102,44 @@ def is_no_namespace(error: RPCError) -> bool:
 
 
 def is_not_allowed(error: Exception) -> bool:
-    """Whether Temporal refuses the caller: unknown, or without the rights."""
-    status = getattr(error, "status", None)
-    return status.name in _NOT_ALLOWED if status else any(word in str(error) for word in _NOT_ALLOWED_WORDS)
+    """Return whether Temporal rejected the client as unauthenticated or unauthorized."""
+    if status := getattr(error, "status", None):
+        return status.name in _ACCESS_DENIED_STATUSES
+    return any(substring in str(error) for substring in _ACCESS_DENIED_SUBSTRINGS)
 
 
-def not_allowed(error: Exception) -> CommandError:
+def access_denied_error(error: Exception) -> CommandError:
+    """Return the CommandError for an authentication or authorization error from Temporal."""
     from memberflow.settings import read_settings
 
-    return CommandError(USAGE, f"Temporal at {read_settings().address} refuses this caller: {error}", _CHECK_ACCESS)
+    hint = "check TEMPORAL_API_KEY, TEMPORAL_TLS and the client certificate, and their permissions in this namespace"
+    return CommandError(USAGE, f"Temporal at {read_settings().address} denied access: {error}", hint)
 
 
 def unavailable_hint(settings: Settings) -> str:
-    """The next step where Temporal does not answer."""
+    """Return the hint to show when Temporal does not respond."""
     if settings.is_local_temporal:
         log = Path(settings.address.removeprefix("unix:")).with_name("up.log")
-        return f"read its log: {log}" if log.exists() else "it has ended: `unset TEMPORAL_ADDRESS`"
-    return "check TEMPORAL_ADDRESS. Where none is set, memberflow starts a Temporal of its own"
+        if log.exists():
+            return f"check the log in {log}"
+        return "run `unset TEMPORAL_ADDRESS`, because the local Temporal dev server has stopped"
+    return "check TEMPORAL_ADDRESS, or unset it to use a local Temporal dev server"
 
 
 def describe_outage(error: RPCError) -> str:
-    """What does not answer, after the word Temporal."""
-    behind = next((what for text, what in _BEHIND.items() if text in error.message), "")
-    return f"answers, but {behind} does not: {error}" if behind else f"is out of reach: {error}"
+    """Describe a Temporal outage in a phrase that follows the word "Temporal", such as "is unreachable: ..."."""
+    for substring, component in _FAILED_COMPONENT_BY_ERROR.items():
+        if substring in error.message:
+            return f"is reachable, but {component} is unavailable: {error}"
+    return f"is unreachable: {error}"
 
 
 def summarize_rpc_error(error: RPCError) -> str:
-    """An error of an optional question, in a few words: the status and Temporal's text."""
+    """Return Temporal's message and the gRPC status, for reporting an error that is not fatal."""
     return f"{error.message} ({error.status.name})"
 
 
-def _temporal_error(error: RPCError) -> CommandError:
+def _convert_rpc_error(error: RPCError) -> CommandError:
     from memberflow.settings import read_settings
 
     settings = read_settings()
@@ -141,12 +147,12 @@ def _temporal_error(error: RPCError) -> CommandError:
         return CommandError(
             USAGE,
             f"Temporal at {settings.address} has no namespace {settings.namespace!r}",
-            "set TEMPORAL_NAMESPACE to an existing one. Temporal's UI lists them",
+            "set TEMPORAL_NAMESPACE to one of the namespaces listed in the Temporal UI",
         )
     if is_not_allowed(error):
-        return not_allowed(error)
-    if error.status.name in _AWAY:
-        # The connection was made, so the address is right.
-        hint = unavailable_hint(settings) if settings.is_local_temporal else "ask who runs Temporal"
+        return access_denied_error(error)
+    if error.status.name in _OUTAGE_STATUSES:
+        # The connection succeeded earlier, so the address is correct.
+        hint = unavailable_hint(settings) if settings.is_local_temporal else "contact your Temporal administrator"
         return CommandError(UNAVAILABLE, f"Temporal at {settings.address} {describe_outage(error)}", hint)
-    return CommandError(FAILED, f"Temporal at {settings.address} refused: {error} ({error.status.name})")
+    return CommandError(FAILED, f"Temporal at {settings.address} rejected the request: {error} ({error.status.name})")

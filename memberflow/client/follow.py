@@ -1,4 +1,4 @@
-"""Follows a change to its end, across its resets and restarts of the server."""
+"""Following a change until it finishes, across workflow resets and Temporal outages."""
 
 from __future__ import annotations
 
@@ -15,15 +15,17 @@ from memberflow.client.change_status import ChangeStatus, read_change_status
 from memberflow.client.errors import UNAVAILABLE, CommandError, describe_outage, is_no_namespace, is_not_allowed
 from memberflow.client.runs import Handle
 
-# Seconds. A server or a worker that is away for longer than _SILENCE is mentioned. After _GIVE_UP a server is given up.
+# Seconds without a response before Temporal or the workers are reported as unresponsive.
 _SILENCE = 5.0
+# Seconds without a response from Temporal before following fails.
 _GIVE_UP = 60.0
 
 
 @dataclass(frozen=True)
 class TemporalUnavailable:
-    """Temporal has not answered for some seconds. Following goes on. The text comes after its name."""
+    """A notice that Temporal has been unresponsive for several seconds and is still being retried."""
 
+    #: A phrase that follows the word "Temporal".
     message: str
 
 
@@ -31,78 +33,79 @@ async def follow(
     client: Client, handle: Handle, timeout: timedelta | None = None
 ) -> AsyncGenerator[ChangeStatus | TemporalUnavailable]:
     """
-    Yields each look at the change. The last one has its `end`.
+    Poll a change and yield each status, up to and including the one with the final outcome.
 
-    It stops after `timeout`, but never before its first look. Raises CommandError with UNAVAILABLE when the server
-    stays away.
+    Polling stops early after `timeout`, but the change is always polled at least once. Raises CommandError with
+    UNAVAILABLE if Temporal stays unavailable.
     """
-    clock = asyncio.get_running_loop().time
-    begun = answered = heard = clock()
-    seen: ChangeStatus | None = None
-    end: asyncio.Task[None] | None = None
+    now = asyncio.get_running_loop().time
+    started_at = last_server_response = last_worker_response = now()
+    status: ChangeStatus | None = None
+    long_poll: asyncio.Task[None] | None = None
     try:
         while True:
-            calls = 1
+            request_count = 1
             try:
-                seen = await read_change_status(client, handle, seen)
-                answered, calls = clock(), seen.calls
-                heard = answered if seen.view or seen.end else heard
-                seen = replace(seen, silent=answered - heard > _SILENCE)
-                yield seen
-                if seen.end:
+                status = await read_change_status(client, handle, status)
+                last_server_response, request_count = now(), status.calls
+                if status.view or status.end:
+                    last_worker_response = last_server_response
+                status = replace(status, silent=last_server_response - last_worker_response > _SILENCE)
+                yield status
+                if status.end:
                     return
             except RPCError as error:
-                if text := describe_interruption(error, clock() - answered):
-                    yield TemporalUnavailable(text)
-            age = clock() - begun
-            rest = float("inf") if timeout is None else timeout.total_seconds() - age
-            if rest <= 0:
+                if message := describe_interruption(error, now() - last_server_response):
+                    yield TemporalUnavailable(message)
+            elapsed = now() - started_at
+            remaining = float("inf") if timeout is None else timeout.total_seconds() - elapsed
+            if remaining <= 0:
                 return
-            # A run that was reset has ended, and the change has not. The next poll waits for its new run.
-            # For a paused run, Temporal's SDK would poll some fifty times a second.
-            is_paused = seen is not None and bool(seen.run.unpause)
-            if end and (end.done() or is_paused):
-                end.cancel()
-                end = None
+            # A reset closes the run but not the change, so a finished long poll is replaced by one for the new run.
+            # A paused run gets no long poll, because the SDK would retry it about fifty times per second.
+            is_paused = status is not None and bool(status.run.unpause)
+            if long_poll and (long_poll.done() or is_paused):
+                long_poll.cancel()
+                long_poll = None
             elif not is_paused:
-                end = end or asyncio.create_task(_until_closed(handle))
-            pause = min(poll_interval(age, calls), rest)
-            await (asyncio.wait({end}, timeout=pause) if end else asyncio.sleep(pause))
+                long_poll = long_poll or asyncio.create_task(_wait_until_closed(handle))
+            delay = min(poll_interval(elapsed, request_count), remaining)
+            await (asyncio.wait({long_poll}, timeout=delay) if long_poll else asyncio.sleep(delay))
     finally:
-        if end:
-            end.cancel()
+        if long_poll:
+            long_poll.cancel()
 
 
-def poll_interval(age: float, calls: int) -> float:
+def poll_interval(elapsed: float, request_count: int) -> float:
     """
-    Seconds until the next look: 0.2 at first, and ever longer.
+    Return the seconds until the next poll, starting at 0.2 and growing with the `elapsed` seconds since the first.
 
-    `age`: seconds since the first look. `calls`: calls to Temporal in the last one. A change that waits for long costs
-    at most one call in two seconds.
+    `request_count` is the number of Temporal requests in the last poll. The interval scales with it, so that following
+    a long wait costs at most one request every two seconds.
     """
-    return max(0.2, min(age / 15, 2.4 * calls))
+    return max(0.2, min(elapsed / 15, 2.4 * request_count))
 
 
-def describe_interruption(error: RPCError, away: float) -> str:
+def describe_interruption(error: RPCError, outage_seconds: float) -> str:
     """
-    The text about a server that has not answered for `away` seconds. Empty for a short silence.
+    Describe a Temporal outage of this duration, or return an empty string if it is too short to report.
 
-    Raises the error, or CommandError with UNAVAILABLE, when waiting longer is useless.
+    If retrying is pointless, re-raise the error or raise CommandError with UNAVAILABLE.
     """
     if is_no_namespace(error) or is_not_allowed(error):
         raise error
     if error.status.name == "NOT_FOUND":
-        raise CommandError(UNAVAILABLE, f"the change is gone from Temporal: {error}") from error
-    if away > _GIVE_UP:
+        raise CommandError(UNAVAILABLE, f"the change no longer exists in Temporal: {error}") from error
+    if outage_seconds > _GIVE_UP:
         raise CommandError(
             UNAVAILABLE,
-            f"gave up after {away:.0f} s: Temporal {describe_outage(error)}",
-            "the change goes on when the server is back: attach to it with `memberflow watch`",
+            f"gave up after {outage_seconds:.0f}s because Temporal {describe_outage(error)}",
+            "reattach with `memberflow watch` once Temporal is back; the change resumes automatically",
         ) from error
-    return f"{describe_outage(error)}. Trying again" if away > _SILENCE else ""
+    return f"{describe_outage(error)} (retrying)" if outage_seconds > _SILENCE else ""
 
 
-async def _until_closed(handle: Handle) -> None:
-    """Temporal's long poll for the end of a run. RuntimeError: it was paused just now."""
+async def _wait_until_closed(handle: Handle) -> None:
+    """Long-poll until the run closes. The SDK raises RuntimeError if the run has just been paused."""
     with suppress(WorkflowFailureError, RPCError, RuntimeError):
         await handle.result()

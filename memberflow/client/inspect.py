@@ -1,4 +1,4 @@
-"""Asks the workers. A question is a workflow that only looks."""
+"""Running inspections: short, read-only workflows through which a command gets information from the workers."""
 
 from __future__ import annotations
 
@@ -29,100 +29,102 @@ if TYPE_CHECKING:
 
     from memberflow.messages.inspection import Inspection
 
-A = TypeVar("A")
+ResultT = TypeVar("ResultT")
 
-# Seconds. The workers' look ends after 18 s (PLAN), also where no worker takes it or no member answers.
-_PATIENCE = 22.0
-# Seconds. To read its clusters file, a worker needs no more.
-_AT_ONCE = 2.0
-# A question whose caller died ends by itself, later than any caller's patience.
-_KEPT = timedelta(seconds=30)
+# In seconds. An inspection's activity times out after 18 s, even if no worker picks it up or no member responds.
+_RESULT_TIMEOUT = 22.0
+# In seconds. This is enough for a worker to read its clusters file.
+_CLUSTER_LOOKUP_TIMEOUT = 2.0
+# Closes an inspection whose client has died. It is longer than any client waits.
+_RUN_TIMEOUT = timedelta(seconds=30)
 
 
 async def run_inspection(
     client: Client,
     settings: Settings,
     workflow: str,
-    answer: Callable[[], type[A]],
+    load_result_type: Callable[[], type[ResultT]],
     request: BaseModel | dict[str, str] | None = None,
     *,
     cluster: str = "",
-) -> A:
+) -> ResultT:
     """
-    Runs a question's workflow, and deletes it: Temporal's list of workflows is for changes.
+    Run an inspection workflow and return its result. The workflow is then deleted, so that visibility shows changes.
 
-    `cluster`: the cluster that it is about. `answer` returns the type of the answer. It is called while the workers
-    look, so its imports cost no time.
+    `cluster` is the cluster being inspected, if any. `load_result_type` is called after the workflow has started, so
+    that its imports overlap with the worker's work.
 
-    Raises CommandError when there is no answer, with UNAVAILABLE when a worker is missing.
+    Raises CommandError if the inspection fails, with UNAVAILABLE if no worker responds.
     """
     started = await client.start_workflow(
         workflow,
         args=[request if isinstance(request, dict) else request.model_dump(mode="json")] if request else [],
         id=f"memberflow:ask:{workflow}:{uuid4()}",
         task_queue=settings.task_queue,
-        run_timeout=_KEPT,
+        run_timeout=_RUN_TIMEOUT,
         priority=Priority(priority_key=SOON, fairness_key=fairness_key(cluster) or None),
     )
-    handle = client.get_workflow_handle(started.id, run_id=started.result_run_id, result_type=answer())
+    handle = client.get_workflow_handle(started.id, run_id=started.result_run_id, result_type=load_result_type())
     try:
-        return await _answer(handle, settings)
+        return await _wait_for_result(handle, settings)
     finally:
-        await _delete(client, handle)
+        await _delete_workflow(client, handle)
 
 
 async def inspect(client: Client, settings: Settings, cluster: str) -> Inspection:
-    """One look at a cluster by a worker. Raises CommandError where it can't be had."""
-    return await run_inspection(client, settings, "InspectCluster", _inspection, {"cluster": cluster}, cluster=cluster)
+    """Have a worker run a status check on a cluster. Raises CommandError if that fails."""
+    request = {"cluster": cluster}
+    return await run_inspection(client, settings, "InspectCluster", _load_inspection_type, request, cluster=cluster)
 
 
 async def require_known_cluster(client: Client, settings: Settings, cluster: str) -> None:
-    """Raises CommandError with USAGE where a worker says at once that its clusters file has no such cluster."""
+    """Raise CommandError with USAGE if a worker promptly reports that the cluster is not in its clusters file."""
     try:
-        async with asyncio.timeout(_AT_ONCE):
+        async with asyncio.timeout(_CLUSTER_LOOKUP_TIMEOUT):
             await inspect(client, settings, cluster)
     except (TimeoutError, RPCError):
-        pass  # the caller has its answer without this one
+        pass  # this check is best effort: the caller does not need a worker for its own result
     except CommandError as error:
-        if UnknownCluster.__name__ in error.message:
+        if error.reason_code == UnknownCluster.__name__:
             raise
 
 
-def _inspection() -> type[Inspection]:
-    """Imports all that commands need for the answer."""
+def _load_inspection_type() -> type[Inspection]:
+    """Import the result type, and preload the modules that commands need to process the result."""
     import memberflow.client.changes  # noqa: F401
     from memberflow.messages.inspection import Inspection
 
     return Inspection
 
 
-async def _answer(handle: WorkflowHandle[Any, A], settings: Settings) -> A:
+async def _wait_for_result(handle: WorkflowHandle[Any, ResultT], settings: Settings) -> ResultT:
     try:
-        answer: A = await asyncio.wait_for(handle.result(), _PATIENCE)
-        return answer
+        result: ResultT = await asyncio.wait_for(handle.result(), _RESULT_TIMEOUT)
+        return result
     except WorkflowFailureError as failure:
-        raise _why_failed(failure) from None
+        raise _convert_failure(failure) from None
     except TimeoutError:
         with suppress(RPCError):
-            await handle.terminate("no worker answered in time")
-        message = f"no worker answered on the task queue {settings.task_queue!r} within {_PATIENCE:.0f} s"
-        raise CommandError(UNAVAILABLE, message, no_worker_hint(settings)) from None
+            await handle.terminate("no worker responded in time")
+        message = f"no worker responded on task queue {settings.task_queue!r} within {_RESULT_TIMEOUT:.0f}s"
+        raise CommandError(UNAVAILABLE, message, no_worker_hint(settings), reason_code=Failure.NO_WORKER) from None
 
 
-async def _delete(client: Client, handle: WorkflowHandle[Any, Any]) -> None:
-    """Deletes the question. Without the right to do so, it stays until the namespace's retention ends."""
-    run = WorkflowExecution(workflow_id=handle.id, run_id=handle.run_id or "")
-    request = DeleteWorkflowExecutionRequest(namespace=client.namespace, workflow_execution=run)
+async def _delete_workflow(client: Client, handle: WorkflowHandle[Any, Any]) -> None:
+    """Delete the workflow. If the client lacks permission, it remains until the namespace's retention expires."""
+    execution = WorkflowExecution(workflow_id=handle.id, run_id=handle.run_id or "")
+    request = DeleteWorkflowExecutionRequest(namespace=client.namespace, workflow_execution=execution)
     with suppress(RPCError):
         await client.workflow_service.delete_workflow_execution(request)
 
 
-def _why_failed(failure: WorkflowFailureError) -> CommandError:
+def _convert_failure(failure: WorkflowFailureError) -> CommandError:
     from memberflow.client.outcomes import CONFIGURATION
 
     error = failure.cause
     if not isinstance(error, ApplicationError):
-        return CommandError(UNAVAILABLE, f"no worker answered: {error}", "is a worker running?")
-    kind = error.type or ""
-    code = USAGE if kind in CONFIGURATION else UNAVAILABLE if kind == Failure.NO_WORKER else FAILED
-    return CommandError(code, str(Reason(error.message, code=kind)), str(error.details[0]) if error.details else "")
+        hint = "check that a worker is running"
+        return CommandError(UNAVAILABLE, f"no worker responded: {error}", hint, reason_code=Failure.NO_WORKER)
+    reason = Reason(error.message, str(error.details[0]) if error.details else "", error.type or "")
+    exit_code = USAGE if reason.code in CONFIGURATION else UNAVAILABLE if reason.code == Failure.NO_WORKER else FAILED
+    return CommandError(exit_code, str(reason), reason.hint, reason_code=reason.code)

@@ -1,4 +1,4 @@
-"""How values become payloads, and payloads values."""
+"""The Temporal data converter that all clients and workers use."""
 
 from __future__ import annotations
 
@@ -19,49 +19,52 @@ from temporalio.converter import (
 from temporalio.exceptions import ApplicationError
 
 
-class _Json(EncodingPayloadConverter):
-    """The SDK's JSON converter for Pydantic. Its import takes long, so it waits for the first value."""
+class _LazyJsonConverter(EncodingPayloadConverter):
+    """The SDK's Pydantic JSON converter, loaded on first use because it is slow to import."""
 
     @property
     def encoding(self) -> str:
         return "json/plain"
 
     def to_payload(self, value: Any) -> Payload | None:
-        return self._pydantic.to_payload(value)
+        return self._delegate.to_payload(value)
 
     def from_payload(self, payload: Payload, type_hint: type | None = None) -> Any:
-        return self._pydantic.from_payload(payload, type_hint)
+        return self._delegate.from_payload(payload, type_hint)
 
     @cached_property
-    def _pydantic(self) -> EncodingPayloadConverter:
+    def _delegate(self) -> EncodingPayloadConverter:
         from temporalio.contrib.pydantic import PydanticJSONPlainPayloadConverter
 
         return PydanticJSONPlainPayloadConverter()
 
 
-_JSON = _Json()
+_SHARED_JSON_CONVERTER = _LazyJsonConverter()
 
 
-class SharedConverter(CompositePayloadConverter):
+class SharedCachePayloadConverter(CompositePayloadConverter):
     """
-    The SDK's converter for Pydantic, with one cache of type adapters for all workflows of this process.
+    The SDK's Pydantic converter, with one cache of type adapters shared by all workflows in the process.
 
-    The SDK makes a converter for each workflow. With a cache of its own, each change would make every adapter anew, at
-    2 ms and 50 kB each.
+    The SDK creates a converter per workflow. With separate caches, every change would rebuild every adapter, at 2 ms
+    and 50 kB each.
     """
 
     def __init__(self) -> None:
         super().__init__(
-            *(_shared(converter) for converter in DefaultPayloadConverter.default_encoding_payload_converters)
+            *(
+                _substitute_json_converter(converter)
+                for converter in DefaultPayloadConverter.default_encoding_payload_converters
+            )
         )
 
 
-def _shared(converter: EncodingPayloadConverter) -> EncodingPayloadConverter:
-    return _JSON if isinstance(converter, JSONPlainPayloadConverter) else converter
+def _substitute_json_converter(converter: EncodingPayloadConverter) -> EncodingPayloadConverter:
+    return _SHARED_JSON_CONVERTER if isinstance(converter, JSONPlainPayloadConverter) else converter
 
 
-class _Failures(DefaultFailureConverter):
-    """Leaves out the stack trace of an ApplicationError, since its text explains it."""
+class _FailureConverter(DefaultFailureConverter):
+    """Omits the stack trace of an ApplicationError, whose message is explanation enough."""
 
     def to_failure(self, exception: BaseException, payload_converter: PayloadConverter, failure: Failure) -> None:
         if isinstance(exception, ApplicationError) and not exception.failure:
@@ -69,5 +72,7 @@ class _Failures(DefaultFailureConverter):
         super().to_failure(exception, payload_converter, failure)
 
 
-#: The converter of every client and worker. A plugin may add a codec to it.
-DATA_CONVERTER = DataConverter(payload_converter_class=SharedConverter, failure_converter_class=_Failures)
+#: Plugins may add a payload codec to this converter.
+DATA_CONVERTER = DataConverter(
+    payload_converter_class=SharedCachePayloadConverter, failure_converter_class=_FailureConverter
+)

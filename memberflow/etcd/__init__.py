@@ -1,1 +1,1 @@
-"""The only place that speaks gRPC: etcd3's channels with newer stubs, and the membership client on top."""
+"""The etcd membership client, built on etcd3's channels with newer stubs. Only this package uses gRPC directly."""

@@ -1,8 +1,8 @@
 """
-Inspects the certificate, key and password files of a cluster.
+Inspects a cluster's certificate, key and password files.
 
-It only reads files. It reports in an operator's words whom each certificate belongs to, when it expires, and why a
-member would refuse it. No report contains any part of a key or a password.
+The reports give each certificate's subject and expiry, and the reasons why a member would reject it. This module only
+reads files, and no report contains any part of a key or a password.
 """
 
 from __future__ import annotations
@@ -18,115 +18,125 @@ from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat, load_pem_private_key
 from cryptography.x509.oid import ExtendedKeyUsageOID
 
+from memberflow.membership.codes import Code
 from memberflow.membership.credentials import WARN_DAYS, Credentials, FileReport, open_to_others
 from memberflow.membership.etcd import Access
+from memberflow.membership.reason import Reason
 
 E = TypeVar("E", bound=x509.ExtensionType)
 
 
-class _Unusable(Exception):
-    """The file cannot be used. The text says why."""
+class _UnusableFile(Exception):
+    """The file cannot be used, for the reason in the message."""
 
 
-def credentials(access: Access, now: datetime | None = None) -> Credentials:
-    """The state of all files of a cluster, and the risks in its entry. Never raises."""
+def inspect_credentials(access: Access, now: datetime | None = None) -> Credentials:
+    """Return a report on each of a cluster's files, and the risks in its configuration. Never raises."""
     return Credentials(inspect_files(access, now), access_warnings(access))
 
 
-def expires_soon(der: bytes, now: datetime | None = None) -> str:
-    """ "has expired on DATE" or "expires on DATE" for a certificate with 30 days left at most. Otherwise empty."""
+def describe_expiry(der: bytes, now: datetime | None = None) -> str | None:
+    """Return "expired on DATE" or "expires on DATE" for a DER certificate, or None if over WARN_DAYS remain."""
     certificate = x509.load_der_x509_certificate(der)
     days = _days_left(certificate, now or datetime.now(UTC))
     if days > WARN_DAYS:
-        return ""
-    return f"{'has expired' if days <= 0 else 'expires'} on {certificate.not_valid_after_utc:%Y-%m-%d}"
+        return None
+    return f"{'expired' if days <= 0 else 'expires'} on {certificate.not_valid_after_utc:%Y-%m-%d}"
 
 
 def inspect_files(access: Access, now: datetime | None = None) -> tuple[FileReport, ...]:
-    """A report on each file of a cluster, in the order ca, cert, key, password_file. Never raises."""
-    at = now or datetime.now(UTC)
-    looks: dict[str, tuple[Path | None, Callable[[Path], FileReport]]] = {
-        "ca": (access.ca, lambda path: _inspect_ca(path, at)),
-        "cert": (access.cert, lambda path: _inspect_cert(path, access.ca, at)),
+    """Return a report on each configured file, in the order ca, cert, key, password_file. Never raises."""
+    now = now or datetime.now(UTC)
+    inspectors: dict[str, tuple[Path | None, Callable[[Path], FileReport]]] = {
+        "ca": (access.ca, lambda path: _inspect_ca(path, now)),
+        "cert": (access.cert, lambda path: _inspect_cert(path, access.ca, now)),
         "key": (access.key, lambda path: _inspect_key(path, access.cert)),
         "password_file": (access.password_file, _inspect_password),
     }
-    return tuple(_report(key, path, look) for key, (path, look) in looks.items() if path is not None)
+    return tuple(_report(key, path, inspect) for key, (path, inspect) in inspectors.items() if path is not None)
 
 
-def access_warnings(access: Access) -> tuple[str, ...]:
-    """The risks in the entry of a cluster itself."""
+def access_warnings(access: Access) -> tuple[Reason, ...]:
+    """Return the risks in a cluster's configuration that do not concern a particular file."""
     if access.username is None or all(url.startswith("https://") for url in access.endpoints):
         return ()
-    told = "username without https: password and token cross the network unencrypted, and go only to the endpoints in"
-    return (f"{told} the clusters file, so list every member there",)
+    message = "username is set without https, so the password and the auth token cross the network unencrypted"
+    hint = "use https, or list every member in `endpoints`: without TLS, credentials are sent only to those addresses"
+    return (Reason(message, hint, Code.CREDENTIALS_PROBLEM),)
 
 
-def describe(name: x509.Name) -> str:
-    """A name as "CN=client, O=Example", with its control characters made visible."""
+def format_name(name: x509.Name) -> str:
+    """Format a distinguished name as "CN=client, O=Example", with control characters escaped."""
     text = ", ".join(f"{part.rfc4514_attribute_name}={part.value!s}" for part in name)
     return "".join(c if c.isprintable() else f"\\x{ord(c):02x}" for c in text)
 
 
-def issuer_of(certificate: x509.Certificate) -> str:
-    """The issuer by its name and its key. Authorities of clusters that are built alike often share their name."""
-    known = _extension(certificate, x509.AuthorityKeyIdentifier)
-    key = known.key_identifier if known else None
-    return f"{describe(certificate.issuer)}{f' (key {key.hex()[:8]})' if key else ''}"
+def describe_issuer(certificate: x509.Certificate) -> str:
+    """Return the issuer's name and key ID. The name alone is ambiguous: similar clusters often share a CA name."""
+    authority = _extension(certificate, x509.AuthorityKeyIdentifier)
+    key_id = authority.key_identifier if authority else None
+    return f"{format_name(certificate.issuer)}{f' (key {key_id.hex()[:8]})' if key_id else ''}"
 
 
-def names_of(certificate: x509.Certificate) -> tuple[str, ...]:
-    """The host names and addresses that a certificate is valid for. Its CN is none of them."""
+def subject_alt_names(certificate: x509.Certificate) -> tuple[str, ...]:
+    """Return the host names and IP addresses that a certificate is valid for. The CN does not count."""
     names = _extension(certificate, x509.SubjectAlternativeName)
     if names is None:
         return ()
     return (*names.get_values_for_type(x509.DNSName), *map(str, names.get_values_for_type(x509.IPAddress)))
 
 
-def _report(key: str, path: Path, look: Callable[[Path], FileReport]) -> FileReport:
+def _report(key: str, path: Path, inspect: Callable[[Path], FileReport]) -> FileReport:
     try:
-        return replace(look(path), key=key)
+        return replace(inspect(path), key=key)
     except OSError as error:
         return FileReport(key, path, problem=f"cannot be read: {error.strerror}")
-    except _Unusable as error:
+    except _UnusableFile as error:
         return FileReport(key, path, problem=str(error))
 
 
 def _inspect_ca(path: Path, now: datetime) -> FileReport:
-    certificates = _certificates(path)
-    current = [c for c in certificates if _days_left(c, now) > 0]
-    soonest = min(current or certificates, key=lambda c: _days_left(c, now))
-    report = _inspect_dates(path, soonest, now)
-    # During a rotation a bundle holds an old CA beside the new one.
-    old = [f"{describe(c.subject)} has expired" for c in certificates if c not in current and current]
-    limits = ((c, _extension(c, x509.BasicConstraints)) for c in certificates)
-    other = [f"{describe(c.subject)} is not a CA certificate" for c, limit in limits if not (limit and limit.ca)]
-    return report.warned(*old, *other)
+    certificates = _load_certificates(path)
+    valid = [c for c in certificates if _days_left(c, now) > 0]
+    soonest = min(valid or certificates, key=lambda c: _days_left(c, now))
+    report = _inspect_validity(path, soonest, now)
+    # During a CA rotation the bundle contains both the old and the new CA, so an expired one is only a warning.
+    expired = [f"{format_name(c.subject)} has expired" for c in certificates if c not in valid and valid]
+    constraints = ((c, _extension(c, x509.BasicConstraints)) for c in certificates)
+    not_ca = [
+        f"{format_name(c.subject)} is not a CA certificate"
+        for c, constraint in constraints
+        if not (constraint and constraint.ca)
+    ]
+    return report.warned(*expired, code=Code.CERTIFICATE_EXPIRING).warned(*not_ca)
 
 
 def _inspect_cert(path: Path, ca: Path | None, now: datetime) -> FileReport:
-    certificate, *chain = _certificates(path)
-    report = _inspect_dates(path, certificate, now)
-    if not report.problem and not _may_be_client(certificate):
+    certificate = _load_certificates(path)[0]
+    report = _inspect_validity(path, certificate, now)
+    if not report.problem and not _allows_client_auth(certificate):
         report = replace(report, problem="is not a client certificate: its extended key usage lacks clientAuth")
-    return report.warned(_foreign(certificate, chain, ca))
+    mismatch = issuer_mismatch(path, ca)
+    return report.warned(mismatch) if mismatch else report
 
 
 def _inspect_key(path: Path, cert: Path | None) -> FileReport:
     try:
         key = load_pem_private_key(path.read_bytes(), None)
     except TypeError:
-        raise _Unusable("is encrypted, and a worker cannot be asked for its passphrase: give a plain key") from None
+        raise _UnusableFile(
+            "is encrypted, and the worker cannot prompt for a passphrase; use an unencrypted key"
+        ) from None
     except (ValueError, UnsupportedAlgorithm):
-        raise _Unusable("is not a private key in PEM format") from None
+        raise _UnusableFile("is not a private key in PEM format") from None
     report = FileReport("", path).warned(open_to_others(path, path.stat().st_mode))
     try:
-        own = _certificates(cert)[0].public_key() if cert else key.public_key()
-    except (OSError, _Unusable, ValueError, UnsupportedAlgorithm):
-        return report  # the report on the certificate says so
-    form = (Encoding.DER, PublicFormat.SubjectPublicKeyInfo)
-    if own.public_bytes(*form) != key.public_key().public_bytes(*form):
-        return replace(report, problem=f"does not belong to the certificate {cert}")
+        cert_key = _load_certificates(cert)[0].public_key() if cert else key.public_key()
+    except (OSError, _UnusableFile, ValueError, UnsupportedAlgorithm):
+        return report  # covered by the certificate's own report
+    encoding = (Encoding.DER, PublicFormat.SubjectPublicKeyInfo)
+    if cert_key.public_bytes(*encoding) != key.public_key().public_bytes(*encoding):
+        return replace(report, problem=f"does not match the certificate {cert}")
     return report
 
 
@@ -134,66 +144,72 @@ def _inspect_password(path: Path) -> FileReport:
     try:
         empty = not path.read_text("utf-8-sig").strip()
     except UnicodeDecodeError:
-        raise _Unusable("is not UTF-8") from None
+        raise _UnusableFile("is not UTF-8") from None
     problem = "is empty" if empty else ""
     return FileReport("", path, problem=problem).warned(open_to_others(path, path.stat().st_mode))
 
 
-def _certificates(path: Path) -> list[x509.Certificate]:
+def _load_certificates(path: Path) -> list[x509.Certificate]:
     try:
         return x509.load_pem_x509_certificates(path.read_bytes())
     except ValueError:
-        raise _Unusable("holds no certificate in PEM format") from None
+        raise _UnusableFile("contains no certificate in PEM format") from None
 
 
-def _inspect_dates(path: Path, certificate: x509.Certificate, now: datetime) -> FileReport:
-    """A report on the dates of a certificate."""
-    subject, days = describe(certificate.subject), _days_left(certificate, now)
+def _inspect_validity(path: Path, certificate: x509.Certificate, now: datetime) -> FileReport:
+    """Return a report on a certificate's validity period."""
+    subject, days = format_name(certificate.subject), _days_left(certificate, now)
     start, end = certificate.not_valid_before_utc, certificate.not_valid_after_utc
     report = FileReport("", path, days)
     if days <= 0:
         return replace(report, problem=f"{subject} expired on {end:%Y-%m-%d}")
     if start > now:
-        return replace(report, problem=f"{subject} is not valid before {start:%Y-%m-%d %H:%M} UTC: check the clock")
-    soon = f"{subject} expires soon, on {end:%Y-%m-%d}" if days <= WARN_DAYS else ""
-    return report.warned(soon)
+        return replace(report, problem=f"{subject} is not valid before {start:%Y-%m-%d %H:%M} UTC; check the clock")
+    warning = f"{subject} expires soon, on {end:%Y-%m-%d}" if days <= WARN_DAYS else ""
+    return report.warned(warning, code=Code.CERTIFICATE_EXPIRING)
 
 
 def _days_left(certificate: x509.Certificate, now: datetime) -> float:
     return (certificate.not_valid_after_utc - now) / timedelta(days=1)
 
 
-def _extension(certificate: x509.Certificate, kind: type[E]) -> E | None:
+def _extension(certificate: x509.Certificate, extension_class: type[E]) -> E | None:
     try:
-        return certificate.extensions.get_extension_for_class(kind).value
+        return certificate.extensions.get_extension_for_class(extension_class).value
     except (x509.ExtensionNotFound, ValueError):
         return None
 
 
-def _may_be_client(certificate: x509.Certificate) -> bool:
-    usages, clients = _extension(certificate, x509.ExtendedKeyUsage), ExtendedKeyUsageOID
-    return usages is None or clients.CLIENT_AUTH in usages or clients.ANY_EXTENDED_KEY_USAGE in usages
+def _allows_client_auth(certificate: x509.Certificate) -> bool:
+    usages, oids = _extension(certificate, x509.ExtendedKeyUsage), ExtendedKeyUsageOID
+    return usages is None or oids.CLIENT_AUTH in usages or oids.ANY_EXTENDED_KEY_USAGE in usages
 
 
-def _foreign(certificate: x509.Certificate, chain: list[x509.Certificate], ca: Path | None) -> str:
-    """A warning for a certificate that the cluster's CA did not issue. Members may trust another CA for clients."""
+def issuer_mismatch(cert: Path, ca: Path | None) -> str | None:
+    """
+    Return a message if the certificate in `cert` does not chain to a CA in `ca`.
+
+    Returns None if it does, or if either file is unusable, which that file's own report covers. A mismatch is only a
+    warning, because members may trust a different CA for client certificates.
+    """
     try:
-        roots = _certificates(ca) if ca else []
-    except (OSError, _Unusable):
-        return ""  # the report on the CA says so
-    last, rest = certificate, list(chain)
-    while rest:
-        signer = next((c for c in rest if _issued(last, c)), None)
+        certificate, *intermediates = _load_certificates(cert)
+        roots = _load_certificates(ca) if ca else []
+    except (OSError, _UnusableFile):
+        return None
+    last = certificate
+    while intermediates:
+        signer = next((c for c in intermediates if _is_issued_by(last, c)), None)
         if signer is None:
             break
-        rest.remove(signer)
+        intermediates.remove(signer)
         last = signer
-    if any(_issued(last, root) for root in roots):
-        return ""
-    return f"{describe(certificate.subject)} was issued by {describe(certificate.issuer)}, and not by the CA in {ca}"
+    if any(_is_issued_by(last, root) for root in roots):
+        return None
+    return f"{format_name(certificate.subject)} was issued by {format_name(certificate.issuer)}, not by the CA in {ca}"
 
 
-def _issued(certificate: x509.Certificate, signer: x509.Certificate) -> bool:
+def _is_issued_by(certificate: x509.Certificate, signer: x509.Certificate) -> bool:
     try:
         certificate.verify_directly_issued_by(signer)
     except (ValueError, TypeError, InvalidSignature, UnsupportedAlgorithm):

@@ -1,8 +1,8 @@
 """
-One endpoint of a cluster: a gRPC channel, which etcd3's client opens, and plain HTTP on the same port.
+Connections to a single etcd endpoint: a gRPC channel opened by etcd3's client, and plain HTTP on the same port.
 
-A member may lie. So each answer over HTTP has a size limit, and one deadline from the resolution of the name to the
-last byte.
+Members are not trusted to behave. Every HTTP response has a size limit, and a single deadline that covers everything
+from name resolution to the last byte.
 """
 
 from __future__ import annotations
@@ -27,15 +27,17 @@ stubs.install()
 
 import etcd3  # noqa: E402  (its own stubs must not load)
 
-# Bytes. The largest answer over gRPC is a member list of some kB. Of the pages, `/debug/vars` has some 20 kB.
+# The largest gRPC response is a member list of a few kB. Over HTTP, `/debug/vars` is about 20 kB.
 MAX_MESSAGE_BYTES = 1024 * 1024
 MAX_PAGE_BYTES = 1024 * 1024
 
-# Seconds without a call after which a connection closes its socket. A worker looks at many clusters, and each socket
-# costs it a file. gRPC does so once for each channel (measured with 1.85.1), so the next call needs another connection.
+# Seconds of inactivity after which a connection closes its socket. A worker serves many clusters, and each socket uses
+# a file descriptor. gRPC applies its idle timeout only once per channel (measured with 1.85.1), so the next request
+# needs a new Connection.
 IDLE_TIMEOUT = 50
 
-# Only the workflow retries. A member that comes up must be noticed within a second, not after gRPC's 120.
+# Retries are left to the workflow. A member that comes up must be noticed within a second, whereas gRPC's default
+# reconnect backoff grows to 120 s.
 _OPTIONS = (
     ("grpc.enable_retries", 0),
     ("grpc.max_receive_message_length", MAX_MESSAGE_BYTES),
@@ -44,9 +46,9 @@ _OPTIONS = (
     ("grpc.max_reconnect_backoff_ms", 500),
     ("grpc.use_local_subchannel_pool", 1),
     ("grpc.client_idle_timeout_ms", 1000 * IDLE_TIMEOUT),
-    # Calls go to the members themselves, not to a proxy that the environment names.
+    # Connect to members directly, ignoring any proxy set in the environment.
     ("grpc.enable_http_proxy", 0),
-    # A machine without power closes no connection. etcd allows a ping every 5 s while a call is under way.
+    # A machine that loses power does not close its connections. etcd allows a ping every 5 s during a request.
     ("grpc.keepalive_time_ms", 20_000),
     ("grpc.keepalive_timeout_ms", 5_000),
 )
@@ -54,10 +56,10 @@ _OPTIONS = (
 
 class Connection:
     """
-    The calls of one endpoint. Its socket is closed IDLE_TIMEOUT seconds after the last one, or when it is dropped.
+    A gRPC channel to one endpoint. Its socket closes after IDLE_TIMEOUT idle seconds, or on garbage collection.
 
-    The constructor raises Unreachable for a malformed client URL, and InvalidConfiguration for unusable certificate
-    files.
+    The constructor raises EtcdError (Unreachable) for a malformed client URL, and InvalidConfiguration for unusable
+    certificate files.
     """
 
     def __init__(self, url: str, access: Access) -> None:
@@ -67,84 +69,86 @@ class Connection:
             raise EtcdError(Kind.Unreachable, str(error), endpoint=url) from None
         self.url = url
         self.context = tls_context(access) if url.startswith("https://") else None
-        #: Seconds on the monotonic clock at which the last call began.
-        self.used = time.monotonic()
-        #: Whether the endpoint has shown that its certificate is good, or needs none.
-        self.is_checked = self.context is None
+        #: The monotonic time at which the last request started.
+        self.last_used = time.monotonic()
+        #: Whether the endpoint's certificate has been verified. Always true without TLS.
+        self.is_verified = self.context is None
         files = {"ca_cert": access.ca, "cert_cert": access.cert, "cert_key": access.key} if self.context else {}
         try:
             client = etcd3.client(host=f"[{host}]" if ":" in host else host, port=port, grpc_options=_OPTIONS, **files)
         except (OSError, ValueError) as error:
-            raise InvalidConfiguration(f"certificate files of the cluster: {error}") from error
+            raise InvalidConfiguration(f"cannot load the cluster's certificate files: {error}") from error
         generated = stubs.rpc_pb2_grpc
-        kinds = (generated.ClusterStub, generated.MaintenanceStub, generated.AuthStub)
-        services = (kind(client.channel) for kind in kinds)
-        #: The calls of etcd's services, by their names.
-        self.calls: dict[str, Any] = {name: call for service in services for name, call in vars(service).items()}
+        stub_classes = (generated.ClusterStub, generated.MaintenanceStub, generated.AuthStub)
+        services = (stub_class(client.channel) for stub_class in stub_classes)
+        #: The RPCs of etcd's Cluster, Maintenance and Auth services, by name.
+        self.calls: dict[str, Any] = {name: method for service in services for name, method in vars(service).items()}
 
 
-def get(url: str, path: str, context: ssl.SSLContext | None, within: float) -> tuple[Message, bytes]:
+def get(url: str, path: str, context: ssl.SSLContext | None, timeout: float) -> tuple[Message, bytes]:
     """
-    Headers and body of the page at `path` of an endpoint, over plain HTTP, within that many seconds in all.
+    Send an HTTP GET for `path` to an endpoint within `timeout` seconds in total, and return the headers and body.
 
-    Raises ValueError for a malformed URL, OSError (TimeoutError and ssl.SSLError among them) or HTTPException.
+    Raises ValueError for a malformed URL, OSError (including TimeoutError and ssl.SSLError), or HTTPException.
     """
     host, port = host_and_port(url)
-    kind = partial(HTTPSConnection, context=context) if context else HTTPConnection
-    connection = kind(host, port, timeout=max(0.001, within))
-    until, opened = time.monotonic() + within, list[socket.socket]()
+    connection_class = partial(HTTPSConnection, context=context) if context else HTTPConnection
+    connection = connection_class(host, port, timeout=max(0.001, timeout))
+    deadline, sockets = time.monotonic() + timeout, list[socket.socket]()
 
-    def ask() -> tuple[Message, bytes]:
+    def fetch() -> tuple[Message, bytes]:
         with closing(connection):
             connection.connect()
-            opened.append(connection.sock)
-            if time.monotonic() > until:
+            sockets.append(connection.sock)
+            if time.monotonic() > deadline:
                 raise TimeoutError
             connection.request("GET", path)
-            answer = connection.getresponse()
-            body = answer.read(MAX_PAGE_BYTES + 1)
+            response = connection.getresponse()
+            body = response.read(MAX_PAGE_BYTES + 1)
             if len(body) > MAX_PAGE_BYTES:
-                raise OSError(0, f"the page has more than {MAX_PAGE_BYTES} bytes")
-            return answer.headers, body
+                raise OSError(0, f"the response exceeds {MAX_PAGE_BYTES} bytes")
+            return response.headers, body
 
     try:
-        return in_background(ask, "http").result(within)  # the system's resolver knows no deadline
+        return in_background(fetch, "http").result(timeout)  # the system resolver has no timeout
     except TimeoutError:
-        for each in opened:  # a server that sends a byte now and then would keep the thread
+        for sock in sockets:  # otherwise a server that trickles bytes would keep the thread alive
             with suppress(OSError):
-                each.shutdown(socket.SHUT_RDWR)
+                sock.shutdown(socket.SHUT_RDWR)
         raise
 
 
-def certificate(url: str, context: ssl.SSLContext, within: float) -> bytes:
-    """The certificate of an endpoint, as DER. Raises OSError where the handshake fails, ssl.SSLError among them."""
+def fetch_certificate(url: str, context: ssl.SSLContext, timeout: float) -> bytes:
+    """Return an endpoint's certificate as DER. Raises OSError (including ssl.SSLError) if the handshake fails."""
     host, port = host_and_port(url)
 
-    def shake_hands() -> bytes:
+    def handshake() -> bytes:
         with (
-            socket.create_connection((host, port), within) as plain,
-            context.wrap_socket(plain, server_hostname=host) as secure,
+            socket.create_connection((host, port), timeout) as tcp_socket,
+            context.wrap_socket(tcp_socket, server_hostname=host) as tls_socket,
         ):
-            return secure.getpeercert(binary_form=True) or b""
+            return tls_socket.getpeercert(binary_form=True) or b""
 
-    return in_background(shake_hands, "tls").result(within)
+    return in_background(handshake, "tls").result(timeout)
 
 
-def connection_refused(url: str, within: float) -> bool:
-    """Whether the host of a client URL refuses the connection at each of its addresses: no process listens there."""
+def connection_refused(url: str, timeout: float) -> bool:
+    """Return whether every address of the URL's host refuses the connection, meaning that nothing listens there."""
     try:
-        place = host_and_port(url)
-        connecting = in_background(lambda: socket.create_connection(place, within, all_errors=True).close(), "connect")
-        connecting.result(within)
-    except ExceptionGroup as failed:
-        return all(isinstance(error, ConnectionRefusedError) for error in failed.exceptions)
+        address = host_and_port(url)
+        connecting = in_background(
+            lambda: socket.create_connection(address, timeout, all_errors=True).close(), "connect"
+        )
+        connecting.result(timeout)
+    except ExceptionGroup as group:
+        return all(isinstance(error, ConnectionRefusedError) for error in group.exceptions)
     except (OSError, ValueError):
-        return False  # the name has no address, or there was no time
+        return False  # the name does not resolve, or the attempt timed out
     return False
 
 
 def host_and_port(url: str) -> tuple[str, int]:
-    """Raises ValueError for a URL without them."""
+    """Return the host and port of a URL. Raises ValueError if either is missing."""
     parts = urlsplit(url)
     if not parts.hostname or not parts.port:
         raise ValueError(f"{url!r} is not a client URL")
@@ -152,23 +156,25 @@ def host_and_port(url: str) -> tuple[str, int]:
 
 
 def tls_context(access: Access) -> ssl.SSLContext:
-    """TLS with the files of a cluster. Raises InvalidConfiguration for an unusable file, with its key and path."""
+    """Build a TLS context from a cluster's files. Raises InvalidConfiguration, naming the unusable file."""
     try:
         context = ssl.create_default_context(cafile=access.ca)
     except (OSError, ValueError) as error:
-        raise InvalidConfiguration(f"ca {access.ca}: {reason_of(error)}") from error
+        raise InvalidConfiguration(f"cannot load ca {access.ca}: {describe_error(error)}") from error
     # etcd's own clients no longer accept a host name in the CN.
     context.hostname_checks_common_name = False
     if access.cert:
         try:
             context.load_cert_chain(access.cert, access.key)
         except (OSError, ValueError) as error:
-            raise InvalidConfiguration(f"cert {access.cert} with key {access.key}: {reason_of(error)}") from error
+            raise InvalidConfiguration(
+                f"cannot load cert {access.cert} with key {access.key}: {describe_error(error)}"
+            ) from error
     return context
 
 
-def reason_of(error: Exception) -> str:
-    """The system's or OpenSSL's words for an error, without their numbers and the place in Python's source."""
+def describe_error(error: Exception) -> str:
+    """Return the OS or OpenSSL message for an error, without error numbers or CPython source locations."""
     if isinstance(error, ssl.SSLCertVerificationError):
         return error.verify_message
     if isinstance(error, ssl.SSLError) and error.reason:

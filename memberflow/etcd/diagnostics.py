@@ -1,8 +1,8 @@
 """
-Finds why a connection fails.
+Diagnoses connection failures.
 
-gRPC says little about a failed handshake. So the same endpoint is asked over plain HTTP with Python's own TLS, which
-knows the other side's alert and certificate.
+gRPC reveals little about a failed handshake. This module probes the same endpoint over HTTP with Python's `ssl`
+module, which exposes the server's TLS alert and certificate.
 """
 
 from __future__ import annotations
@@ -17,140 +17,156 @@ from urllib.parse import urlsplit
 from cryptography import x509
 from cryptography.hazmat.primitives.asymmetric import ec
 
-from memberflow.etcd.certificates import describe, inspect_files, names_of
-from memberflow.etcd.connection import Connection, certificate, get, reason_of, tls_context
+from memberflow.etcd.certificates import format_name, inspect_files, issuer_mismatch, subject_alt_names
+from memberflow.etcd.connection import Connection, describe_error, fetch_certificate, get, tls_context
+from memberflow.etcd.errors import ConnectTimeout
 from memberflow.membership.errors import InvalidConfiguration
 from memberflow.membership.etcd import Access
 from memberflow.membership.etcd_errors import EtcdError, Kind, has_kind
 
-# OpenSSL's numbers for a certificate that fails verification (X509_V_ERR_...).
+# OpenSSL's certificate verification error codes (X509_V_ERR_*).
 _EXPIRED = 10
 _UNKNOWN_ISSUER = (18, 19, 20, 21)
-_OTHER_NAME = (62, 64)
+_HOST_MISMATCH = (62, 64)
 
-# P-256, P-384 and RSA, as `cryptography` calls them. gRPC's BoringSSL offers no other kind to a server.
-_GOOD_KEYS = ("secp256r1", "secp384r1", "RSA")
+# P-256, P-384 and RSA, by their names in `cryptography`. gRPC's BoringSSL offers no other key type to a server.
+_SUPPORTED_KEY_TYPES = ("secp256r1", "secp384r1", "RSA")
 
-# Seconds that the search for a cause may take.
+# The time limit for one diagnosis, in seconds.
 DIAGNOSIS_DEADLINE = 1.0
 
-# Texts of gRPC that state the cause.
-_CLEAR = ("Connection refused", "timed out", "nreachable", "No route", "resolv", "larger than max", "etcdserver: ")
+# Fragments of gRPC messages that already state the cause.
+_SELF_EXPLANATORY = (
+    "Connection refused",
+    "timed out",
+    "nreachable",
+    "No route",
+    "resolv",
+    "larger than max",
+    "etcdserver: ",
+)
 
-_TLS = "it speaks TLS: write https:// for it"
+_EXPECTS_TLS = "the endpoint expects TLS; use https://"
 
 
-def check_certificate(connection: Connection, access: Access, within: float) -> EtcdError | None:
+def check_certificate(connection: Connection, access: Access, timeout: float) -> EtcdError | None:
     """
-    Why the certificate of an endpoint is not good, None where it is good, or none is needed.
+    Verify an endpoint's certificate. Return the error, or None if it is valid or the endpoint does not use TLS.
 
-    gRPC accepts a host name in the CN, and no other client does. So an endpoint is called only when Python's TLS has
-    accepted its certificate.
+    Unlike other clients, gRPC accepts a host name in the CN. Requests are therefore sent only to endpoints whose
+    certificate Python's `ssl` module has accepted.
     """
     if connection.context is None:
         return None
     try:
-        certificate(connection.url, connection.context, within)
+        fetch_certificate(connection.url, connection.context, timeout)
     except TimeoutError:
-        return EtcdError(Kind.Unreachable, "no answer in time", endpoint=connection.url)
+        return ConnectTimeout("connection timed out", endpoint=connection.url)
     except OSError as error:
-        told = _tls_cause(connection.url, access, error, within) or reason_of(error)
-        return EtcdError(Kind.Unreachable, told, endpoint=connection.url)
+        cause = _tls_cause(connection.url, access, error, timeout) or describe_error(error)
+        return EtcdError(Kind.Unreachable, cause, endpoint=connection.url)
     return None
 
 
-def diagnose(error: EtcdError, access: Access, within: float) -> EtcdError:
-    """The same error, with its cause where that was found in time."""
+def diagnose(error: EtcdError, access: Access, timeout: float) -> EtcdError:
+    """Return `error` with its root cause as the message, or unchanged if none is found within `timeout` seconds."""
     url = error.endpoint
     try:
         context = tls_context(access) if url.startswith("https://") else None
-        cause = _endpoint_cause(url, context, access, within)
-    except InvalidConfiguration as wrong:
-        cause = str(wrong)
+        cause = _endpoint_cause(url, context, access, timeout)
+    except InvalidConfiguration as config_error:
+        cause = str(config_error)
     return EtcdError(error.kind, cause, error.code, url) if cause else error
 
 
-def needs_diagnosis(answer: object) -> TypeGuard[EtcdError]:
-    """Whether a connection failed for a reason that gRPC does not state."""
-    if not has_kind(answer, Kind.Unreachable, Kind.ConnectionLost, Kind.Unrecognized):
+def needs_diagnosis(result: object) -> TypeGuard[EtcdError]:
+    """Return whether `result` is a connection failure that gRPC's message does not explain."""
+    if not has_kind(result, Kind.Unreachable, Kind.ConnectionLost, Kind.Unrecognized):
         return False
-    return bool(answer.code) and not any(words in answer.message for words in _CLEAR)
+    return bool(result.code) and not any(fragment in result.message for fragment in _SELF_EXPLANATORY)
 
 
-def _endpoint_cause(url: str, context: ssl.SSLContext | None, access: Access, within: float) -> str:
-    until = time.monotonic() + within
+def _endpoint_cause(url: str, context: ssl.SSLContext | None, access: Access, timeout: float) -> str | None:
+    deadline = time.monotonic() + timeout
     try:
-        if b"HTTPS server" in get(url, "/version", context, within)[1]:
-            return _TLS
-        headers, _ = get(url, "/members", context, until - time.monotonic())
+        if b"HTTPS server" in get(url, "/version", context, timeout)[1]:
+            return _EXPECTS_TLS
+        headers, _ = get(url, "/members", context, deadline - time.monotonic())
     except (OSError, HTTPException) as error:
-        return _tls_cause(url, access, error, until - time.monotonic())
+        return _tls_cause(url, access, error, deadline - time.monotonic())
     if "X-Etcd-Cluster-ID" in headers:
-        return "it is a peer URL: name the client URL of the member, by default at port 2379"
-    return _key_cause(url, until - time.monotonic()) if context else ""
+        return "this is a peer URL; use the member's client URL (port 2379 by default)"
+    return _key_cause(url, deadline - time.monotonic()) if context else None
 
 
-def _tls_cause(url: str, access: Access, error: Exception, within: float) -> str:
-    """Why Python's TLS or plain HTTP failed there. Empty: the error has no better words."""
+def _tls_cause(url: str, access: Access, error: Exception, timeout: float) -> str | None:
+    """Explain why a TLS or HTTP probe failed. Return None if there is nothing to add to `error`."""
     if url.startswith("http://"):
-        return _TLS if not isinstance(error, TimeoutError) and peek_certificate(url, within) else ""
+        return _EXPECTS_TLS if not isinstance(error, TimeoutError) and peek_certificate(url, timeout) else None
     if isinstance(error, ssl.SSLCertVerificationError):
-        return _certificate_cause(url, access, error, within)
+        return _certificate_cause(url, access, error, timeout)
     if isinstance(error, ssl.SSLError) and not (error.reason and "ALERT" in error.reason):
         with suppress(OSError, HTTPException):
-            get(url, "/version", None, within)
-            return "it speaks no TLS: write http:// for it"
-        return f"the TLS handshake failed: {reason_of(error)}"
+            get(url, "/version", None, timeout)
+            return "the endpoint does not use TLS; use http://"
+        return f"the TLS handshake failed ({describe_error(error)})"
     if isinstance(error, (ssl.SSLError, ConnectionError)) and not isinstance(error, ConnectionRefusedError):
-        # A member that wants a client certificate may close the connection before its alert is read.
+        # A member that requires a client certificate may close the connection before its alert is read.
         return _client_cause(access, error)
-    return ""
+    return None
 
 
-def _certificate_cause(url: str, access: Access, error: ssl.SSLCertVerificationError, within: float) -> str:
-    shown = peek_certificate(url, within)
-    if shown is None:
-        return f"its certificate is refused: {reason_of(error)}"
-    if error.verify_code in _OTHER_NAME:
-        host, names = urlsplit(url).hostname, names_of(shown)
+def _certificate_cause(url: str, access: Access, error: ssl.SSLCertVerificationError, timeout: float) -> str:
+    presented = peek_certificate(url, timeout)
+    if presented is None:
+        return f"the server certificate failed verification ({describe_error(error)})"
+    if error.verify_code in _HOST_MISMATCH:
+        host, names = urlsplit(url).hostname, subject_alt_names(presented)
         if names:
-            return f"its certificate is for {', '.join(names)}, and not for {host}"
-        return f"its certificate {describe(shown.subject)} has no subject alternative name, and a CN is not accepted"
+            return f"the server certificate is valid for {', '.join(names)}, not for {host}"
+        subject = format_name(presented.subject)
+        return f"the server certificate {subject} has no subject alternative name, and the CN is not accepted instead"
     if error.verify_code == _EXPIRED:
-        return f"its certificate {describe(shown.subject)} expired on {shown.not_valid_after_utc:%Y-%m-%d}"
+        subject = format_name(presented.subject)
+        return f"the server certificate {subject} expired on {presented.not_valid_after_utc:%Y-%m-%d}"
     if error.verify_code in _UNKNOWN_ISSUER:
-        return f"its certificate was issued by {describe(shown.issuer)}, and not by the CA in {access.ca}"
-    return f"its certificate is refused: {reason_of(error)}"
+        return f"the server certificate was issued by {format_name(presented.issuer)}, not by the CA in {access.ca}"
+    return f"the server certificate failed verification ({describe_error(error)})"
 
 
-def _key_cause(url: str, within: float) -> str:
-    """Why gRPC's TLS fails where Python's does not: gRPC refuses some kinds of keys. Empty: this kind is good."""
-    shown = peek_certificate(url, within)
-    key = shown.public_key() if shown else None
-    kind = type(key).__name__.removesuffix("PublicKey")
+def _key_cause(url: str, timeout: float) -> str | None:
+    """Explain a handshake that fails only with gRPC, which rejects some key types. Return None for other keys."""
+    presented = peek_certificate(url, timeout)
+    key = presented.public_key() if presented else None
+    key_type = type(key).__name__.removesuffix("PublicKey")
     if isinstance(key, ec.EllipticCurvePublicKey):
-        kind = key.curve.name
-    if not key or kind in _GOOD_KEYS:
-        return ""
-    return f"its certificate has a key of the kind {kind}, which gRPC does not take: use RSA, P-256 or P-384"
+        key_type = key.curve.name
+    if not key or key_type in _SUPPORTED_KEY_TYPES:
+        return None
+    return f"gRPC does not support the server certificate's key type {key_type}; use RSA, P-256 or P-384"
 
 
 def _client_cause(access: Access, error: Exception) -> str:
-    """The cause where the other side refused the handshake: nearly always, it is the client certificate."""
+    """Explain a handshake that the server rejected. The cause is nearly always the client certificate."""
     if access.cert is None:
-        return "it wants a client certificate: set cert and key of this cluster in the clusters file"
+        return "the server requires a client certificate; set cert and key for this cluster in the clusters file"
     reports = [report for report in inspect_files(access) if report.key in ("cert", "key")]
-    wrong = [f"{report.path}: {report.problem}" for report in reports if report.problem]
-    wrong = wrong or [f"{report.path}: {text}" for report in reports for text in report.warnings if "issued by" in text]
-    return f"it refuses the client certificate: {'; '.join(wrong) or reason_of(error)}"
+    problems = [f"{report.path}: {report.problem}" for report in reports if report.problem]
+    if not problems and (mismatch := issuer_mismatch(access.cert, access.ca)):
+        problems = [f"{access.cert}: {mismatch}"]
+    return f"the server rejected the client certificate ({'; '.join(problems) or describe_error(error)})"
 
 
-def peek_certificate(url: str, within: float) -> x509.Certificate | None:
-    """The certificate that an endpoint shows, whoever signed it. No data is sent, and no answer is believed."""
+def peek_certificate(url: str, timeout: float) -> x509.Certificate | None:
+    """
+    Return the certificate that an endpoint presents, without verifying it, or None if the handshake fails.
+
+    No application data is sent, and the result must not be trusted.
+    """
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False
     context.verify_mode = ssl.CERT_NONE
     try:
-        return x509.load_der_x509_certificate(certificate(url, context, within))
+        return x509.load_der_x509_certificate(fetch_certificate(url, context, timeout))
     except (OSError, ValueError):
         return None

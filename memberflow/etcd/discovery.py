@@ -1,4 +1,4 @@
-"""Finds the client URLs of a cluster in DNS, by etcd's own SRV names."""
+"""Discovers a cluster's client URLs from etcd's DNS SRV records."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ import dns.resolver
 from memberflow.membership.errors import ClusterUnreachable
 from memberflow.membership.names import find_address
 
-# Seconds for one question, and seconds until DNS is asked again.
+# The timeout of one DNS lookup, and how long its result is cached, in seconds.
 DEADLINE = 2.0
 CACHE_TTL = 60.0
 
@@ -20,51 +20,51 @@ _log = logging.getLogger("memberflow.clusters")
 
 
 class Undiscovered(ClusterUnreachable):
-    """DNS names no endpoint of the cluster."""
+    """DNS returned no endpoints for the cluster."""
 
-    hint = "`dig SRV NAME` shows the records (with ca: _etcd-client-ssl._tcp.DOMAIN, else _etcd-client._tcp.DOMAIN)"
+    hint = "check the records with `dig SRV _etcd-client._tcp.DOMAIN` (use _etcd-client-ssl if `ca` is set)"
 
 
 class Discovery:
     """
-    The client URLs behind a domain's SRV records. Threads may share it.
+    A caching resolver for the client URLs in a domain's SRV records. Thread-safe.
 
-    With TLS these are the records of `_etcd-client-ssl._tcp`, without TLS those of `_etcd-client._tcp`: so DNS alone
-    never decides that a connection has no TLS. While DNS does not answer, the last good answer stays in use.
+    It queries `_etcd-client-ssl._tcp` for a cluster that uses TLS, and `_etcd-client._tcp` otherwise, so DNS alone can
+    never downgrade a connection to plaintext. While lookups fail, the last successful result stays in use.
     """
 
     def __init__(self, resolver: Callable[[], dns.resolver.Resolver] = dns.resolver.Resolver) -> None:
         self._resolver = resolver
-        #: When each name was asked for, by the monotonic clock, and the last good answer.
-        self._found: dict[str, tuple[float, tuple[str, ...]]] = {}
+        #: For each SRV name, the monotonic time of the last lookup and the last successful result.
+        self._cache: dict[str, tuple[float, tuple[str, ...]]] = {}
 
     def find(self, domain: str, *, tls: bool) -> tuple[str, ...]:
-        """The client URLs, by priority. Raises Undiscovered when there are none, and none are known from before."""
+        """Return the client URLs in priority order. Raises Undiscovered if the lookup fails and nothing is cached."""
         service, scheme = ("_etcd-client-ssl", "https") if tls else ("_etcd-client", "http")
         name = f"{service}._tcp.{domain}"
-        asked, urls = self._found.get(name, (float("-inf"), ()))
-        if time.monotonic() - asked < CACHE_TTL:
+        queried_at, urls = self._cache.get(name, (float("-inf"), ()))
+        if time.monotonic() - queried_at < CACHE_TTL:
             return urls
         try:
-            urls = self._ask(name, scheme)
+            urls = self._lookup(name, scheme)
         except Undiscovered as error:
             if not urls:
                 raise
-            _log.error("%s, and the last good answer is used: %s", error, ", ".join(urls))
-        self._found[name] = (time.monotonic(), urls)
+            _log.error("using cached endpoints %s: %s", ", ".join(urls), error)
+        self._cache[name] = (time.monotonic(), urls)
         return urls
 
-    def _ask(self, name: str, scheme: str) -> tuple[str, ...]:
+    def _lookup(self, name: str, scheme: str) -> tuple[str, ...]:
         try:
-            answer = self._resolver().resolve(name, "SRV", lifetime=DEADLINE, search=False)
+            response = self._resolver().resolve(name, "SRV", lifetime=DEADLINE, search=False)
         except dns.exception.DNSException as error:
-            told = str(error).partition("\n")[0] or type(error).__name__
-            raise Undiscovered(f"discovery_srv: DNS gave no SRV record {name}: {told}") from None
-        records = sorted(answer, key=lambda record: (record.priority, -record.weight, record.target.to_text()))
+            cause = str(error).partition("\n")[0] or type(error).__name__
+            raise Undiscovered(f"cannot resolve the SRV record {name} (discovery_srv): {cause}") from None
+        records = sorted(response, key=lambda record: (record.priority, -record.weight, record.target.to_text()))
         hosts = [(record.target.to_text(omit_final_dot=True), record.port) for record in records]
-        # A target that is the root says that there is no such service.
+        # A target of "." means that the service is not available (RFC 2782).
         addresses = (find_address(f"{scheme}://{host}:{port}") for host, port in hosts)
         urls = tuple(dict.fromkeys(str(address) for address in addresses if address))
         if not urls:
-            raise Undiscovered(f"discovery_srv: the SRV record {name} names no host and port")
+            raise Undiscovered(f"the SRV record {name} (discovery_srv) has no valid host and port")
         return urls

@@ -1,14 +1,15 @@
-"""Reads etcd's errors from gRPC's codes and texts."""
+"""Classifies gRPC status codes and messages as etcd errors."""
 
 from __future__ import annotations
 
 import grpc
 
-from memberflow.membership.etcd_errors import EtcdError, Kind
+from memberflow.membership.etcd_errors import EtcdError, Kind, has_kind
 
-_BY_TEXT = {text: kind for kind in Kind for text in kind.value.texts}
-_BY_CODE = {kind.value.code: kind for kind in Kind if kind.value.code}
-_NEVER_SENT = (
+_KIND_BY_MESSAGE = {text: kind for kind in Kind for text in kind.value.texts}
+_KIND_BY_CODE = {kind.value.code: kind for kind in Kind if kind.value.code}
+# gRPC messages that mean that no connection was made, so the request was never sent.
+_CONNECT_FAILURE_PREFIXES = (
     "failed to connect to all addresses",
     "connections to all backends failing",
     "DNS resolution failed",
@@ -16,16 +17,34 @@ _NEVER_SENT = (
 )
 
 
+class ConnectTimeout(EtcdError):
+    """An Unreachable error caused by a connection attempt that timed out."""
+
+    def __init__(self, message: str, code: str = "", endpoint: str = "") -> None:
+        super().__init__(Kind.Unreachable, message, code, endpoint)
+
+
+def is_timeout(result: object) -> bool:
+    """Return whether `result` is an error for a request or a connection attempt that timed out."""
+    return isinstance(result, ConnectTimeout) or has_kind(result, Kind.DeadlineExceeded)
+
+
 def read_error(code: grpc.StatusCode, text: str, endpoint: str) -> EtcdError:
-    """The error for gRPC's code and text. Never raises. The code alone would mislead: many errors share one."""
-    kind = _BY_TEXT.get(text) or _BY_CODE.get(code.name)
+    """
+    Return the EtcdError for a gRPC status code and message. Never raises.
+
+    The message takes precedence, because many etcd errors share a status code.
+    """
+    kind = _KIND_BY_MESSAGE.get(text) or _KIND_BY_CODE.get(code.name)
     if kind is None and code is grpc.StatusCode.UNAVAILABLE and not text.startswith("etcdserver"):
-        kind = Kind.Unreachable if text.startswith(_NEVER_SENT) else Kind.ConnectionLost
+        kind = Kind.Unreachable if text.startswith(_CONNECT_FAILURE_PREFIXES) else Kind.ConnectionLost
+    if kind is Kind.Unreachable and "timed out" in text:  # gRPC has no status code for this
+        return ConnectTimeout(text, code.name, endpoint)
     return EtcdError(kind or Kind.Unrecognized, text, code.name, endpoint)
 
 
 def from_rpc(error: grpc.RpcError, endpoint: str) -> EtcdError:
-    """The error of a failed call."""
-    named = read_error(error.code(), error.details() or "", endpoint)
-    named.__cause__ = error
-    return named
+    """Return the EtcdError for a failed request, with the gRPC error as its cause."""
+    etcd_error = read_error(error.code(), error.details() or "", endpoint)
+    etcd_error.__cause__ = error
+    return etcd_error

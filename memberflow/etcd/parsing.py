@@ -1,4 +1,4 @@
-"""Reads etcd's answers: the leader, the valid member list, the identity of each member, and the silent members."""
+"""Parses etcd's responses, and derives from them the leader, the member list and each member's identity."""
 
 from __future__ import annotations
 
@@ -15,60 +15,62 @@ from memberflow.membership.errors import Contradicted, MemberflowError, WrongClu
 from memberflow.membership.model import Alarm, Member, MemberStatus, RaftProgress
 from memberflow.membership.verdicts import quorum
 
-# The text differs in white space between 3.6 and 3.7: "memberID:123  alarm:NOSPACE". Where etcd finds corrupt data and
-# can't tell whose it is, the alarm has no ID (server/etcdserver/corrupt.go).
+# The whitespace in "memberID:123  alarm:NOSPACE" differs between 3.6 and 3.7. The ID is missing if etcd detects
+# corruption but cannot attribute it to a member (server/etcdserver/corrupt.go).
 _ALARM = re.compile(r"(?:memberID:(\d+)\s+)?alarm:(\w+)")
-# In a page of 200 kB, a search that begins with plain text takes 0.2 ms. With ^ it takes 7 ms.
+# On 200 kB of metrics, a pattern that starts with a literal takes 0.2 ms, and one anchored with ^ takes 7 ms.
 _IS_LEARNER = re.compile(rb"\netcd_server_is_learner ([01])\n")
-_LINK = re.compile(rb'etcd_network_active_peers\{Local="([0-9a-f]+)",Remote="([0-9a-f]+)"\} (\d)')
+_ACTIVE_PEER = re.compile(rb'etcd_network_active_peers\{Local="([0-9a-f]+)",Remote="([0-9a-f]+)"\} (\d)')
 _QUOTA = re.compile(rb"\netcd_server_quota_backend_bytes (\S+)")
-_STARTED = re.compile(rb"\nprocess_start_time_seconds (\S+)")
-_UNSENT = re.compile(rb'etcd_network_snapshot_send_failures\{To="([0-9a-f]+)"\} (\d+)')
+_START_TIME = re.compile(rb"\nprocess_start_time_seconds (\S+)")
+_SNAPSHOT_FAILURES = re.compile(rb'etcd_network_snapshot_send_failures\{To="([0-9a-f]+)"\} (\d+)')
 
 
 def hex_id(number: int) -> str:
+    """Format a member or cluster ID as etcd prints it. 0, which etcd uses for "none", becomes an empty string."""
     return f"{number:x}" if number else ""
 
 
-def read_member(row: rpc_pb2.Member) -> Member:
+def read_member(member: rpc_pb2.Member) -> Member:
     return Member(
-        id=hex_id(row.ID),
-        name=row.name,
-        peer_urls=tuple(sorted(row.peerURLs)),
-        client_urls=tuple(sorted(row.clientURLs)),
-        is_learner=row.isLearner,
+        id=hex_id(member.ID),
+        name=member.name,
+        peer_urls=tuple(sorted(member.peerURLs)),
+        client_urls=tuple(sorted(member.clientURLs)),
+        is_learner=member.isLearner,
     )
 
 
-def read_members(answer: Any) -> tuple[Member, ...]:
-    """The rows of a member list, in the order of their IDs."""
-    return tuple(sorted((read_member(row) for row in answer.members), key=lambda m: int(m.id, 16)))
+def read_members(response: Any) -> tuple[Member, ...]:
+    """Return the members in a MemberList response, sorted by ID."""
+    return tuple(sorted((read_member(member) for member in response.members), key=lambda m: int(m.id, 16)))
 
 
-def read_status(answer: rpc_pb2.StatusResponse, urls: tuple[str, ...] = ()) -> MemberStatus:
-    alarms = (_ALARM.match(text) for text in answer.errors)
+def read_status(response: rpc_pb2.StatusResponse, urls: tuple[str, ...] = ()) -> MemberStatus:
+    """Convert a Status response. `urls` are the URLs at which the member responded."""
+    alarms = (_ALARM.match(text) for text in response.errors)
     return MemberStatus(
-        member_id=hex_id(answer.header.member_id),
-        version=answer.version,
-        leader=hex_id(answer.leader),
-        term=answer.raftTerm,
-        raft_index=answer.raftIndex,
-        applied_index=answer.raftAppliedIndex,
-        db_size=answer.dbSize,
-        db_size_in_use=answer.dbSizeInUse,
-        db_quota=answer.dbSizeQuota,
-        is_learner=answer.isLearner,
+        member_id=hex_id(response.header.member_id),
+        version=response.version,
+        leader=hex_id(response.leader),
+        term=response.raftTerm,
+        raft_index=response.raftIndex,
+        applied_index=response.raftAppliedIndex,
+        db_size=response.dbSize,
+        db_size_in_use=response.dbSizeInUse,
+        db_quota=response.dbSizeQuota,
+        is_learner=response.isLearner,
         alarms=tuple(Alarm(hex_id(int(m[1] or 0)), m[2]) for m in alarms if m),
-        downgrade=answer.downgradeInfo.targetVersion if answer.downgradeInfo.enabled else "",
+        downgrade=response.downgradeInfo.targetVersion if response.downgradeInfo.enabled else "",
         urls=urls,
     )
 
 
 def read_progress(page: bytes) -> dict[str, RaftProgress]:
     """
-    The leader's view of every member's log, from `raft.status` in its `GET /debug/vars` (etcd 3.4 and later).
+    Parse each member's replication progress from `raft.status` in the leader's `/debug/vars` (etcd 3.4 and later).
 
-    Empty when the page has another shape: it is optional evidence, never required. Other members show no logs.
+    Returns an empty dict for any other content, because this evidence is optional. Followers report no progress.
     """
     try:
         rows = json.loads(page)["raft.status"]["progress"].items()
@@ -78,7 +80,7 @@ def read_progress(page: bytes) -> dict[str, RaftProgress]:
 
 
 def read_peer_list(page: bytes) -> frozenset[str]:
-    """The IDs of the members in a member's `GET /members`, at its peer URL. Empty for any other page."""
+    """Parse the member IDs from `/members` on a peer URL. Return an empty set for any other content."""
     try:
         return frozenset(hex_id(_uint64(row["id"])) for row in json.loads(page))
     except (ValueError, KeyError, TypeError, RecursionError):
@@ -86,50 +88,53 @@ def read_peer_list(page: bytes) -> frozenset[str]:
 
 
 def read_is_learner(member_id: str, page: bytes) -> dict[str, bool]:
-    """Whether a member is a learner, by its `GET /metrics`. Empty where the page does not say it."""
-    found = _IS_LEARNER.search(page)
-    return {member_id: found[1] == b"1"} if found else {}
+    """Parse `/metrics` into `{member_id: is_learner}`. Return an empty dict if the metric is missing."""
+    match = _IS_LEARNER.search(page)
+    return {member_id: match[1] == b"1"} if match else {}
 
 
 def read_active_peers(member_id: str, page: bytes) -> set[str] | None:
     """
-    The IDs of the members that a member dials, itself among them, by its `GET /metrics`. None: the page is not its own.
+    Parse from `/metrics` the IDs of the peers that a member is connected to, including its own.
 
-    A link that never came up has no line, and a link that broke has a 0. A link that a firewall cuts without a word
-    keeps its 1 for one to three minutes, and that of a frozen member for longer.
+    Returns None if the metrics are not this member's. A connection that was never established has no sample, and a
+    broken one reports 0. If a firewall silently drops packets, the value stays 1 for one to three minutes, and for
+    longer if the peer is frozen.
     """
-    rows = [(local.decode(), remote.decode(), up != b"0") for local, remote, up in _LINK.findall(page)]
-    if not _IS_LEARNER.search(page) or any(local != member_id for local, _, _ in rows):
+    samples = [
+        (local.decode(), remote.decode(), active != b"0") for local, remote, active in _ACTIVE_PEER.findall(page)
+    ]
+    if not _IS_LEARNER.search(page) or any(local != member_id for local, _, _ in samples):
         return None
-    return {member_id, *(remote for _, remote, up in rows if up)}
+    return {member_id, *(remote for _, remote, active in samples if active)}
 
 
 def read_quota(page: bytes) -> int:
-    """A member's --quota-backend-bytes, by its `GET /metrics`. 0 where the page does not say it."""
-    found = _QUOTA.search(page)
-    return int(float(found[1])) if found else 0
+    """Parse a member's --quota-backend-bytes from `/metrics`. Return 0 if the metric is missing."""
+    match = _QUOTA.search(page)
+    return int(float(match[1])) if match else 0
 
 
 def read_age(page: bytes, date: str) -> float | None:
     """
-    Seconds for which a member runs, by its `GET /metrics` and the `Date` of that answer. None: they don't say it.
+    Return a member's uptime in seconds, from `/metrics` and that response's `Date` header. None if either is missing.
 
-    Both stamps are of the member's own clock. The second one has whole seconds.
+    Both timestamps come from the member's own clock. The header has a resolution of one second.
     """
-    found = _STARTED.search(page)
+    match = _START_TIME.search(page)
     try:
-        return parsedate_to_datetime(date).timestamp() - float(found[1]) if found else None
+        return parsedate_to_datetime(date).timestamp() - float(match[1]) if match else None
     except ValueError:
         return None
 
 
 def read_failed_snapshot_sends(page: bytes) -> dict[str, int]:
-    """How many snapshots for each member the leader failed to send, by its `GET /metrics`."""
-    return {match[1].decode(): int(match[2]) for match in _UNSENT.finditer(page)}
+    """Parse from the leader's `/metrics` the number of failed snapshot sends, by recipient ID."""
+    return {match[1].decode(): int(match[2]) for match in _SNAPSHOT_FAILURES.finditer(page)}
 
 
 def _uint64(value: object) -> int:
-    """An unsigned 64-bit number, as raft has them. Raises ValueError for others: no lag could be computed from them."""
+    """Parse an unsigned 64-bit integer. Raises ValueError for other values, from which no lag could be computed."""
     number = int(str(value))
     if not 0 <= number < 2**64:
         raise ValueError(f"{number} is not a raft index")
@@ -138,165 +143,176 @@ def _uint64(value: object) -> int:
 
 def agree_on_leader(statuses: Iterable[MemberStatus]) -> tuple[str, int]:
     """
-    The leader that the voters of the highest term know, and that term.
+    Return the leader reported by the voters at the highest term, and that term.
 
-    No leader (an empty ID) when they know none or different leaders, or when as many voters know another leader of an
-    earlier term. Between honest members this passes within an election. A member that lies is not believed.
+    The leader ID is empty if those voters report no leader or are tied, or if at least as many voters report a
+    different leader at an earlier term. Among correct members this resolves within one election, and a faulty member
+    cannot impose its claim.
     """
-    answers = list(statuses)
-    term = max((s.term for s in answers), default=0)
-    claims = Counter(s.leader for s in answers if s.term == term and s.leader)
+    reports = list(statuses)
+    term = max((s.term for s in reports), default=0)
+    claims = Counter(s.leader for s in reports if s.term == term and s.leader)
     if not claims:
         return "", term
     (leader, votes), *others = claims.most_common(2)
-    against = sum(s.term < term and s.leader not in ("", leader) for s in answers)
-    if against >= votes or any(count == votes for _, count in others):
+    dissenting = sum(s.term < term and s.leader not in ("", leader) for s in reports)
+    if dissenting >= votes or any(count == votes for _, count in others):
         return "", term
     return leader, term
 
 
 def refuted(statuses: Mapping[str, MemberStatus], voters: int) -> dict[str, Contradicted]:
     """
-    An error, by URL, for each voter whose term the others refute.
+    Return an error, by URL, for each voter that reports a term which the other voters refute.
 
-    A term begins with the votes of a quorum. When too many voters are still at earlier terms, there was no quorum.
+    A leader's term requires the votes of a quorum, so it is impossible while too many voters are at earlier terms.
+    `voters` is the total number of voters.
     """
     errors: dict[str, Contradicted] = {}
-    for one in statuses.values():
-        behind = sum(other.term < one.term for other in statuses.values())
+    for status in statuses.values():
+        behind = sum(other.term < status.term for other in statuses.values())
         if voters - behind < quorum(voters):
-            told = f"claims raft term {one.term}, and {behind} of {voters} voters are at earlier terms"
-            errors |= {url: Contradicted(f"{url} {told}") for url in one.urls}
+            message = f"reports raft term {status.term}, but {behind} of {voters} voters are at earlier terms"
+            errors |= {url: Contradicted(f"{url} {message}") for url in status.urls}
     return errors
 
 
 def common_list(lists: Mapping[str, tuple[str, tuple[Member, ...]]]) -> tuple[Member, ...]:
-    """The list that most voters give. On a tie the first. `lists`: as for `agree_on_members`."""
+    """Return the member list that most voters report, or the first on a tie. See `agree_on_members` for `lists`."""
     by_voter = dict(lists.values())
-    counts = Counter(frozenset(_shape(members)) for members in by_voter.values())
-    return max((members for _, members in lists.values()), key=lambda members: counts[frozenset(_shape(members))])
+    counts = Counter(frozenset(_comparable(members)) for members in by_voter.values())
+    return max((members for _, members in lists.values()), key=lambda members: counts[frozenset(_comparable(members))])
 
 
 def agree_on_members(
     lists: Mapping[str, tuple[str, tuple[Member, ...]]], left: Collection[str] = (), united: Collection[str] = ()
 ) -> tuple[tuple[Member, ...], tuple[str, ...]]:
     """
-    The first list (the leader's, if it answered), and the voters whose lists differ.
+    Return the first member list (the leader's, if it responded), and a description of each list that differs.
 
-    Names and client URLs are left out of the comparison: a member publishes them while it starts.
-    `lists`: by URL, the member that answered and its list. `left`: members that were removed and may be listed again.
-    `united`: members that follow one leader, so they are one cluster, however much their lists differ.
+    `lists` maps each URL to the ID of the member that responded and its member list. Zombie members are excluded from
+    the comparison, as are names and client URLs, which a member publishes during startup. The members in
+    `same_leader_ids` follow the same leader, so they belong to one cluster however much their lists differ.
     """
     (_, members), *_ = lists.values()
-    reference = _shape(members, left)
+    reference = _comparable(members, left)
     list_conflicts = [
-        _another_cluster(other)
-        if len({m.id for m in other} ^ {m.id for m in members}) > 1 and who not in united  # one change at a time
-        else f"{who} lists {', '.join(sorted(_shape(other, left) ^ reference))}"
-        for who, other in lists.values()
-        if _shape(other, left) != reference
+        _describe_split_cluster(other)
+        # Members change one at a time, so lists of the same cluster differ by at most one member.
+        if len({m.id for m in other} ^ {m.id for m in members}) > 1 and member_id not in united
+        else f"{member_id} lists {', '.join(sorted(_comparable(other, left) ^ reference))}"
+        for member_id, other in lists.values()
+        if _comparable(other, left) != reference
     ]
     return tuple(replace(m, is_zombie=m.id in left) for m in members), tuple(sorted(set(list_conflicts)))
 
 
-def _another_cluster(members: tuple[Member, ...]) -> str:
-    named = ", ".join(m.label for m in members)
-    return f"another cluster with the same ID has {named}: etcd's --force-new-cluster makes two of one"
+def _describe_split_cluster(members: tuple[Member, ...]) -> str:
+    labels = ", ".join(m.label for m in members)
+    return f"another cluster with the same ID has the members {labels} (--force-new-cluster can cause this)"
 
 
-def _shape(members: tuple[Member, ...], left: Collection[str] = ()) -> set[str]:
+def _comparable(members: tuple[Member, ...], zombie_ids: Collection[str] = ()) -> set[str]:
     return {
-        f"{m.id} {'learner' if m.is_learner else 'voter'} {'+'.join(m.peer_urls)}" for m in members if m.id not in left
+        f"{m.id} {'learner' if m.is_learner else 'voter'} {'+'.join(m.peer_urls)}"
+        for m in members
+        if m.id not in zombie_ids
     }
 
 
-def agree_on_cluster(answers: Mapping[str, Any], seeds: Collection[str], expected: str = "", known: int = 0) -> int:
+def agree_on_cluster(responses: Mapping[str, Any], seeds: Collection[str], expected: str = "", known: int = 0) -> int:
     """
-    The ID of the cluster that is looked at. 0 when none is expected and no configured endpoint answered.
+    Return the ID of the cluster being checked, or 0 if none is expected and no configured endpoint responded.
 
-    Raises WrongCluster when only clusters other than `expected` answered. When none is expected, raises WrongCluster
-    when the configured endpoints belong to different clusters, and none of them is `known` from an earlier look.
+    Raises WrongCluster if all responses come from clusters other than `expected`. Without `expected`, it raises
+    WrongCluster if the configured endpoints (`seeds`) belong to different clusters and none of them is `known`, the
+    cluster ID from an earlier status check.
     """
-    told = {
-        url: answer.header.cluster_id
-        for url, answer in answers.items()
-        if not isinstance(answer, MemberflowError) and answer.header.cluster_id and (expected or url in seeds)
+    cluster_by_url = {
+        url: response.header.cluster_id
+        for url, response in responses.items()
+        if not isinstance(response, MemberflowError) and response.header.cluster_id and (expected or url in seeds)
     }
-    found = set(told.values())
-    if expected and (not found or int(expected, 16) in found):
+    cluster_ids = set(cluster_by_url.values())
+    if expected and (not cluster_ids or int(expected, 16) in cluster_ids):
         return int(expected, 16)
     if expected:
         raise WrongCluster(
-            "; ".join(f"{url} answers for cluster {told[url]:x}, not for cluster {expected}" for url in told)
+            "; ".join(
+                f"{url} belongs to cluster {cluster_by_url[url]:x}, not to cluster {expected}" for url in cluster_by_url
+            )
         )
-    if len(found) > 1 and known not in found:
-        raise _odd_endpoints(told)
-    return known if known in found else next(iter(found), 0)
+    if len(cluster_ids) > 1 and known not in cluster_ids:
+        raise _mixed_clusters_error(cluster_by_url)
+    return known if known in cluster_ids else next(iter(cluster_ids), 0)
 
 
-def _odd_endpoints(told: Mapping[str, int]) -> WrongCluster:
-    """The error for endpoints of several clusters. It names those that most others contradict."""
-    (common, most), (_, second), *_ = Counter(told.values()).most_common()
-    odd = [url for url in told if told[url] != common or most == second]
-    error = WrongCluster("; ".join(f"{url} answers for cluster {told[url]:x}" for url in odd))
-    if most > second:
-        error = WrongCluster(f"{error}, and the other endpoints for cluster {common:x}")
+def _mixed_clusters_error(cluster_by_url: Mapping[str, int]) -> WrongCluster:
+    """Return the error for endpoints that belong to different clusters, naming those in the minority."""
+    (majority_id, top_count), (_, runner_up_count), *_ = Counter(cluster_by_url.values()).most_common()
+    outliers = [url for url in cluster_by_url if cluster_by_url[url] != majority_id or top_count == runner_up_count]
+    error = WrongCluster("; ".join(f"{url} belongs to cluster {cluster_by_url[url]:x}" for url in outliers))
+    if top_count > runner_up_count:
+        error = WrongCluster(f"{error}, but the other endpoints belong to cluster {majority_id:x}")
         error.hint = (
-            f"take {' and '.join(odd)} out of `endpoints` in the clusters file: a removed member may run there anew"
+            f"remove {' and '.join(outliers)} from `endpoints` in the clusters file; "
+            "a removed member may have been restarted there as a new cluster"
         )
     return error
 
 
-def of_cluster(answers: Mapping[str, Any], cluster_id: int) -> dict[str, Any]:
-    """The same answers, but an answer from another cluster becomes a WrongCluster error: it is never evidence."""
+def of_cluster(responses: Mapping[str, Any], cluster_id: int) -> dict[str, Any]:
+    """Replace each response from another cluster with a WrongCluster error, so that it is never used as evidence."""
     return {
-        url: WrongCluster(_why_wrong(url, a.header.cluster_id))
-        if not isinstance(a, MemberflowError) and a.header.cluster_id != cluster_id
-        else a
-        for url, a in answers.items()
+        url: WrongCluster(_describe_wrong_cluster(url, response.header.cluster_id))
+        if not isinstance(response, MemberflowError) and response.header.cluster_id != cluster_id
+        else response
+        for url, response in responses.items()
     }
 
 
-def _why_wrong(url: str, cluster_id: int) -> str:
+def _describe_wrong_cluster(url: str, cluster_id: int) -> str:
     if cluster_id == 0:
-        return f"{url} is a gRPC proxy and not a member: name the client URLs of the members themselves"
-    return f"{url} answers for cluster {cluster_id:x}"
+        return f"{url} is a gRPC proxy, not a member; use the members' own client URLs"
+    return f"{url} belongs to cluster {cluster_id:x}"
 
 
 def identify(
-    members: tuple[Member, ...], answers: Mapping[str, Any], avoid: Collection[str]
+    members: tuple[Member, ...], responses: Mapping[str, Any], avoid: Collection[str]
 ) -> tuple[dict[str, MemberStatus], dict[str, str]]:
     """
-    The statuses of the members that answered as themselves, and the reason for the silence of each other member.
+    Match Status responses to members. Return the statuses, and the reason why each other member has none, by ID.
 
-    An answer counts at a URL that the member advertises, and at a URL that no member advertises, such as a configured
-    DNS name.
+    A response is accepted from a URL that the responding member advertises, or from one that no member advertises,
+    such as a configured DNS name.
     """
-    own: dict[str, MemberStatus] = {}
+    by_responder: dict[str, MemberStatus] = {}
     advertised = {(url, m.id) for m in members for url in m.client_urls}
-    taken = {url for url, _ in advertised}
-    for url, a in answers.items():
-        if isinstance(a, MemberflowError):
+    advertised_urls = {url for url, _ in advertised}
+    for url, response in responses.items():
+        if isinstance(response, MemberflowError):
             continue
-        who = hex_id(a.header.member_id)
-        if (url, who) in advertised or url not in taken:
-            own[who] = read_status(a, (*(own[who].urls if who in own else ()), url))
-    statuses = {m.id: own[m.id] for m in members if m.id in own and m.id not in avoid}
-    silent = {m.id: _why(m, answers, avoid) for m in members if m.id not in statuses}
-    return statuses, silent
+        member_id = hex_id(response.header.member_id)
+        if (url, member_id) in advertised or url not in advertised_urls:
+            by_responder[member_id] = read_status(
+                response, (*(by_responder[member_id].urls if member_id in by_responder else ()), url)
+            )
+    statuses = {m.id: by_responder[m.id] for m in members if m.id in by_responder and m.id not in avoid}
+    unresponsive = {m.id: _unresponsive_reason(m, responses, avoid) for m in members if m.id not in statuses}
+    return statuses, unresponsive
 
 
-def _why(member: Member, answers: Mapping[str, Any], avoid: Collection[str]) -> str:
+def _unresponsive_reason(member: Member, responses: Mapping[str, Any], avoid: Collection[str]) -> str:
     if member.id in avoid:
-        return "not asked, because it is being removed"
+        return "not queried, because it is being removed"
     if not member.client_urls:
-        return "has published no client URL yet"
-    return "; ".join(_what_came(url, answers.get(url)) for url in member.client_urls)
+        return "has not published a client URL yet"
+    return "; ".join(_describe_result(url, responses.get(url)) for url in member.client_urls)
 
 
-def _what_came(url: str, answer: Any) -> str:
-    if answer is None:
-        return f"{url} was not asked"
-    if not isinstance(answer, MemberflowError):
-        return f"{url} answers as member {answer.header.member_id:x}"
-    return str(answer)
+def _describe_result(url: str, response: Any) -> str:
+    if response is None:
+        return f"{url} was not queried"
+    if not isinstance(response, MemberflowError):
+        return f"{url} responds as member {response.header.member_id:x}"
+    return str(response)

@@ -1,8 +1,9 @@
 """
-A relay in front of one etcd member, which loses the first answer to one method.
+A fault-injecting relay in front of an etcd member, which drops the first response to a given RPC.
 
-It passes gRPC and plain HTTP on one port. The demo puts one before each member. `python -m memberflow.etcd.relay` runs
-relays until its stdin ends. It prints a line for each call to that method: `lost` or `passed`.
+A relay forwards both gRPC and plain HTTP on one port. The demo puts one in front of each member.
+`python -m memberflow.etcd.relay` runs relays until its stdin is closed, and prints `lost` or `passed` for each request
+to that RPC.
 """
 
 from __future__ import annotations
@@ -28,70 +29,70 @@ _OPTIONS = (
     ("grpc.initial_reconnect_backoff_ms", 50),
     ("grpc.max_reconnect_backoff_ms", 100),
 )
-_STREAMS = ("Watch", "LeaseKeepAlive", "Snapshot")
-# Calls under way at one relay. Calls whose answers are lost stay until their callers give up.
-_PLACES = 200
+_STREAMING_METHODS = ("Watch", "LeaseKeepAlive", "Snapshot")
+# Per relay. A request whose response is dropped occupies a thread until its client gives up.
+_MAX_CONCURRENT_REQUESTS = 200
 
 
 @dataclass
 class Relay(grpc.GenericRpcHandler):
-    """Relays one loopback port to another, between `start` and `stop`."""
+    """Forwards traffic from one loopback port to another, between `start` and `stop`."""
 
     #: The port that the relay listens on.
     port: int
     #: The member's client port.
     upstream: int
-    #: Connections that were opened so far.
+    #: The number of connections accepted so far.
     connections: int = field(default=0, kw_only=True)
 
     def start(self) -> None:
         self._channel: Any = grpc.insecure_channel(f"127.0.0.1:{self.upstream}", options=_OPTIONS)
-        self._server = grpc.server(ThreadPoolExecutor(_PLACES), handlers=[self], options=_OPTIONS)
-        self._front = _Front(self, self._server.add_insecure_port("127.0.0.1:0"))
+        self._server = grpc.server(ThreadPoolExecutor(_MAX_CONCURRENT_REQUESTS), handlers=[self], options=_OPTIONS)
+        self._listener = _Listener(self, self._server.add_insecure_port("127.0.0.1:0"))
         self._server.start()
-        Thread(target=self._front.serve_forever, args=(0.05,), daemon=True, name="relay").start()
+        Thread(target=self._listener.serve_forever, args=(0.05,), daemon=True, name="relay").start()
 
     def stop(self) -> None:
-        """Closes its connections, too."""
-        self._front.stop()
+        """Stop listening, and close all open connections."""
+        self._listener.stop()
         self._server.stop(None)
         self._channel.close()
 
     def service(self, details: grpc.HandlerCallDetails) -> grpc.RpcMethodHandler[Any, Any]:
         path: str = details.method
-        if path.endswith(_STREAMS):
+        if path.endswith(_STREAMING_METHODS):
             return grpc.stream_stream_rpc_method_handler(partial(self._stream, path))
         return grpc.unary_unary_rpc_method_handler(partial(self.answer, path))
 
     def admits(self, head: bytes) -> bool:
-        """Whether a connection of plain HTTP goes to the member. `head`: the beginning of its first request."""
+        """Return whether to forward a plain HTTP connection, given the first bytes of its request."""
         return True
 
     def answer(self, path: str, request: bytes, context: Any) -> bytes:
-        """The answer to a call. Where the member refuses the call, its caller gets that refusal."""
-        code, text, answer = self.forward(path, request, context)
+        """Forward a unary request and return the response. An error from the member is passed on to the client."""
+        code, message, response = self.forward(path, request, context)
         if code is not grpc.StatusCode.OK:
-            context.abort(code, text)
-        return answer
+            context.abort(code, message)
+        return response
 
     def forward(
         self, path: str, request: bytes, context: Any, *, forgets: bool = False
     ) -> tuple[grpc.StatusCode, str, bytes]:
         """
-        The member's answer: its code, its text, and the message where the code is OK.
+        Send a request to the member. Return the status code, the status message, and the response if the code is OK.
 
-        `forgets`: the member never learns that the caller gives up, as when the caller's machine freezes.
+        With `ignore_cancellation`, the member never learns that the client gave up, as if the client's machine froze.
         """
-        within = None if forgets else context.time_remaining()
-        call = self._channel.unary_unary(path).future(request, timeout=within, metadata=metadata_of(context))
+        timeout = None if forgets else context.time_remaining()
+        future = self._channel.unary_unary(path).future(request, timeout=timeout, metadata=metadata_of(context))
         if not forgets:
-            context.add_callback(call.cancel)
+            context.add_callback(future.cancel)
         try:
-            return grpc.StatusCode.OK, "", call.result()
+            return grpc.StatusCode.OK, "", future.result()
         except grpc.RpcError as error:
             return error.code(), error.details() or "", b""
         except grpc.FutureCancelledError:
-            return grpc.StatusCode.CANCELLED, "the caller gave up", b""
+            return grpc.StatusCode.CANCELLED, "cancelled by the client", b""
 
     def _stream(self, path: str, requests: Iterator[bytes], context: Any) -> Iterator[bytes]:
         forwarded = self._channel.stream_stream(path)(requests, metadata=metadata_of(context))
@@ -103,37 +104,37 @@ class Relay(grpc.GenericRpcHandler):
 
 
 def metadata_of(context: Any) -> list[tuple[str, str | bytes]]:
-    """The metadata of a call that the member gets."""
+    """Return the request metadata that is forwarded to the member."""
     return [(k, v) for k, v in context.invocation_metadata() or () if k in ("token", "authorization", "hasleader")]
 
 
 @dataclass
 class ResponseDropper(Relay):
-    """Loses the first answer to a method: the caller hears nothing until it gives up."""
+    """A relay that forwards the first request to `method` but drops the response, so that the client times out."""
 
     method: str
-    has_lost: bool = False
+    has_dropped: bool = False
 
     def answer(self, path: str, request: bytes, context: Any) -> bytes:
         if not path.endswith(f"/{self.method}"):
             return super().answer(path, request, context)
-        loses, self.has_lost = not self.has_lost, True
-        sys.stdout.write("lost\n" if loses else "passed\n")  # one write, since calls come in threads
+        drop, self.has_dropped = not self.has_dropped, True
+        sys.stdout.write("lost\n" if drop else "passed\n")  # a single write, because requests are concurrent
         sys.stdout.flush()
-        if not loses:
+        if not drop:
             return super().answer(path, request, context)
-        given_up = Event()
-        context.add_callback(given_up.set)
+        client_done = Event()
+        context.add_callback(client_done.set)
         self.forward(path, request, context)
-        given_up.wait()
+        client_done.wait()
         return b""
 
 
-# ---- the port ----
+# ---- The listening port ----
 
 
-class _Front(ThreadingTCPServer):
-    """The port of a relay, for both protocols: gRPC goes to the relay's own server, plain HTTP to the member."""
+class _Listener(ThreadingTCPServer):
+    """A relay's listening port. It routes gRPC to the relay's own gRPC server, and plain HTTP to the member."""
 
     allow_reuse_address = True
     daemon_threads = True
@@ -141,38 +142,40 @@ class _Front(ThreadingTCPServer):
     def __init__(self, relay: Relay, grpc_port: int) -> None:
         self.relay = relay
         self.grpc_port = grpc_port
-        self.open: set[socket.socket] = set()
-        super().__init__(("127.0.0.1", relay.port), _Passage)
+        self.open_sockets: set[socket.socket] = set()
+        super().__init__(("127.0.0.1", relay.port), _ConnectionHandler)
 
     def stop(self) -> None:
         self.shutdown()
         self.server_close()
-        for connection in list(self.open):
+        for connection in list(self.open_sockets):
             with suppress(OSError):
                 connection.shutdown(socket.SHUT_RDWR)
 
 
-class _Passage(BaseRequestHandler):
-    """One connection. HTTP/2 begins with `PRI`. Everything else is plain HTTP, with one request."""
+class _ConnectionHandler(BaseRequestHandler):
+    """Handles one connection. HTTP/2 starts with `PRI`; anything else is treated as a single plain HTTP request."""
 
-    server: _Front
+    server: _Listener
     request: socket.socket
 
     def handle(self) -> None:
         relay, client = self.server.relay, self.request
         relay.connections += 1
-        self.server.open.add(client)
+        self.server.open_sockets.add(client)
         try:
             is_grpc = client.recv(3, socket.MSG_PEEK | socket.MSG_WAITALL) == b"PRI"
             if not is_grpc and not relay.admits(client.recv(4096, socket.MSG_PEEK)):
                 return
-            with socket.create_connection(("127.0.0.1", self.server.grpc_port if is_grpc else relay.upstream)) as other:
-                Thread(target=_copy, args=(client, other), daemon=True).start()
-                _copy(other, client)
+            with socket.create_connection(
+                ("127.0.0.1", self.server.grpc_port if is_grpc else relay.upstream)
+            ) as backend:
+                Thread(target=_copy, args=(client, backend), daemon=True).start()
+                _copy(backend, client)
         except OSError:
             return
         finally:
-            self.server.open.discard(client)
+            self.server.open_sockets.discard(client)
 
 
 def _copy(source: socket.socket, target: socket.socket) -> None:
@@ -183,16 +186,18 @@ def _copy(source: socket.socket, target: socket.socket) -> None:
         target.shutdown(socket.SHUT_WR)
 
 
-# ---- a process of relays ----
+# ---- Command line ----
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(description="Runs relays in front of etcd members.")
-    parser.add_argument("method", help="each relay loses the first answer to this method")
-    parser.add_argument("ways", nargs="+", metavar="PORT:UPSTREAM", help="a loopback port, and a member's client port")
+    parser = argparse.ArgumentParser(description="Run relays in front of etcd members.")
+    parser.add_argument("method", help="the RPC whose first response each relay drops")
+    parser.add_argument(
+        "routes", nargs="+", metavar="PORT:UPSTREAM", help="a port to listen on and a member's client port"
+    )
     options = parser.parse_args()
-    ways = [way.split(":") for way in options.ways]
-    relays = [ResponseDropper(int(port), int(upstream), options.method) for port, upstream in ways]
+    routes = [route.split(":") for route in options.routes]
+    relays = [ResponseDropper(int(port), int(upstream), options.method) for port, upstream in routes]
     for relay in relays:
         relay.start()
     sys.stdin.read()

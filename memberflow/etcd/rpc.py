@@ -1,8 +1,8 @@
 """
-Calls to the endpoints of one cluster. A read goes to many endpoints at once, a change to one endpoint, once.
+Sends RPCs to the endpoints of one cluster. A read fans out to many endpoints; a mutation goes to one, once.
 
-Where the cluster uses auth, a call carries a token. The token goes to the addresses that `Access.trusts`, and no other
-address gets it. The password is sent as rarely as possible: each Authenticate is a raft entry and a slow hash.
+If the cluster has auth enabled, requests carry a token, but only to addresses that `Access.trusts`. The password is
+sent as rarely as possible, because each Authenticate costs a raft entry and a slow hash.
 """
 
 from __future__ import annotations
@@ -25,19 +25,22 @@ from memberflow.membership.errors import InvalidConfiguration, MemberflowError
 from memberflow.membership.etcd import Access
 from memberflow.membership.etcd_errors import NO_ACCESS, EtcdError, Kind, has_kind
 
-# A cluster has a handful of members. A list of thousands is a lie, and not worth that many connections.
+# A cluster has a handful of members. A list of thousands is bogus, and must not cause that many connections.
 MAX_URLS = 64
-# Bytes of an answer to a read. A member takes some 200 in the list, and Temporal takes no result of megabytes.
+# The size limit for a read's response. A member list has about 200 bytes per member, and Temporal rejects activity
+# results of several megabytes.
 MAX_RESPONSE_BYTES = 64 * 1024
-# Seconds for an Authenticate, and for the check of a certificate before a stream, which itself lasts for hours.
+# The timeout in seconds for an Authenticate request, and for the certificate check before it.
 AUTH_DEADLINE = 2.0
-# Seconds. A younger token may not have reached every member through raft yet: it is tried again, and not replaced.
+# A token younger than this many seconds may not have been replicated to every member yet. If it is rejected, the
+# request is retried after each of the delays below, with the same token.
 TOKEN_MIN_AGE = 2.0
-TOKEN_SPREAD = (0.02, 0.1, 0.3)
-# Seconds. An older token is replaced before a change, and where a member refuses it that is no known voter.
+TOKEN_RETRY_DELAYS = (0.02, 0.1, 0.3)
+# A token older than this many seconds is renewed before a mutation, or when an endpoint that is not a known voter
+# rejects it.
 TOKEN_MAX_AGE = 60.0
 
-_TOKEN_REFUSED = (Kind.InvalidAuthToken, Kind.UserEmpty)
+_TOKEN_REJECTED = (Kind.InvalidAuthToken, Kind.UserEmpty)
 
 S = TypeVar("S")
 T = TypeVar("T")
@@ -47,241 +50,255 @@ Responses = dict[str, Any | MemberflowError]
 
 @dataclass(frozen=True)
 class Token:
-    """The answer of an Authenticate."""
+    """The result of an Authenticate request."""
 
-    #: Empty: the cluster uses no auth.
-    message: str
-    #: Seconds on the monotonic clock at which the token came.
-    since: float
+    #: None if the cluster has auth disabled.
+    value: str | None
+    #: The monotonic time at which the token was received.
+    received_at: float
 
     @property
     def age(self) -> float:
-        return time.monotonic() - self.since
+        """Seconds since the token was received."""
+        return time.monotonic() - self.received_at
 
 
 class Page(NamedTuple):
-    """A page that a member serves."""
+    """An HTTP response from a member."""
 
     body: bytes = b""
-    #: The time of the answer, by the member's own clock, as HTTP writes it.
+    #: The `Date` header, which comes from the member's own clock.
     date: str = ""
 
 
 class RpcClient:
-    """Connections and the auth token of one cluster. Threads may share it."""
+    """The connections and the auth token of one cluster. Thread-safe."""
 
     def __init__(self, access: Access) -> None:
         self._access = access
         self._connections: dict[str, Connection] = {}
-        self._renewing = Lock()
-        #: None before the first Authenticate, and after a change was refused with it.
+        self._renew_lock = Lock()
+        #: None before the first Authenticate, and after a mutation was rejected because of the token.
         self.token: Token | None = None
 
-    def _reach(self, url: str, until: float) -> Connection | MemberflowError:
+    def _try_connect(self, url: str, deadline: float) -> Connection | MemberflowError:
         """
-        The connection to an endpoint, or the reason why it must not be called.
+        Return the connection to an endpoint, or the error that rules out sending requests to it.
 
-        After a pause it is a new one. Its certificate is checked before its first call.
+        An idle connection is replaced. A new connection's certificate is verified before its first request.
         """
         now, connection = time.monotonic(), self._connections.get(url)
-        if connection is None or now - connection.used >= IDLE_TIMEOUT:
+        if connection is None or now - connection.last_used >= IDLE_TIMEOUT:
             try:
                 connection = Connection(url, self._access)
             except MemberflowError as error:
                 return error
-            recent = {other: c for other, c in self._connections.items() if now - c.used < IDLE_TIMEOUT}
+            recent = {other: c for other, c in self._connections.items() if now - c.last_used < IDLE_TIMEOUT}
             self._connections = {**recent, url: connection}
-        connection.used = now
-        if not connection.is_checked and (wrong := check_certificate(connection, self._access, until - now)):
-            return wrong
-        connection.is_checked = True
+        connection.last_used = now
+        if not connection.is_verified and (cert_error := check_certificate(connection, self._access, deadline - now)):
+            return cert_error
+        connection.is_verified = True
         return connection
 
     def _is_ready(self, url: str) -> bool:
-        """Whether the endpoint can be called without another check."""
-        known = self._connections.get(url)
-        return known is not None and known.is_checked and time.monotonic() - known.used < IDLE_TIMEOUT
+        """Return whether the endpoint has a verified connection that has not gone idle."""
+        connection = self._connections.get(url)
+        return (
+            connection is not None and connection.is_verified and time.monotonic() - connection.last_used < IDLE_TIMEOUT
+        )
 
-    def _connection(self, url: str, within: float) -> Connection:
-        """As `_reach`, for a single call. Raises the error instead of returning it."""
-        reached = self._reach(url, time.monotonic() + within)
-        if isinstance(reached, MemberflowError):
-            raise reached
-        return reached
+    def _connection(self, url: str, timeout: float) -> Connection:
+        """Return the connection for a single request. Like `_try_connect`, but raises the error."""
+        connection = self._try_connect(url, time.monotonic() + timeout)
+        if isinstance(connection, MemberflowError):
+            raise connection
+        return connection
 
-    # ---- reads ----
+    # ---- Reads ----
 
     def read(
-        self, urls: Iterable[str], method: str, request: Any, deadline: float, voters: Collection[str] = ()
+        self, urls: Iterable[str], method: str, request: Any, timeout: float, voters: Collection[str] = ()
     ) -> Responses:
         """
-        The answer of each endpoint to a read, or its error. All endpoints are asked at once.
+        Send a read to all `urls` concurrently within `timeout` seconds, and return each response or error.
 
-        A missing or refused token is renewed, and the endpoints that refused it are asked again. `voters`: the URLs
-        that may get the password for it.
+        A missing or rejected token is renewed, and the request is repeated at the endpoints that rejected it. `voters`
+        are the URLs to which the password may be sent for that purpose.
         """
-        until, used = time.monotonic() + deadline, self.token
-        answers = self._ask_all(urls, method, request, until)
+        deadline, used_token = time.monotonic() + timeout, self.token
+        responses = self._read_all(urls, method, request, deadline)
         if self._access.username is None:
-            return answers
-        if failure := self._renew_for(answers, used, voters):
-            return answers | failure
-        for pause in TOKEN_SPREAD:
-            refused = [url for url, answer in answers.items() if has_kind(answer, *_TOKEN_REFUSED)]
-            if not refused or not self.token or self.token.age > TOKEN_MIN_AGE or time.monotonic() + pause > until:
+            return responses
+        if failure := self._renew_if_needed(responses, used_token, voters):
+            return responses | failure
+        for delay in TOKEN_RETRY_DELAYS:
+            rejected = [url for url, response in responses.items() if has_kind(response, *_TOKEN_REJECTED)]
+            if not rejected or not self.token or self.token.age > TOKEN_MIN_AGE or time.monotonic() + delay > deadline:
                 break
-            time.sleep(pause)
-            answers |= self._ask_all(refused, method, request, until)
-        return answers
+            time.sleep(delay)
+            responses |= self._read_all(rejected, method, request, deadline)
+        return responses
 
-    def _ask_all(self, urls: Iterable[str], method: str, request: Any, until: float) -> Responses:
+    def _read_all(self, urls: Iterable[str], method: str, request: Any, deadline: float) -> Responses:
         urls = list(urls)
 
-        def ask(url: str) -> Any | MemberflowError:
-            reached = self._reach(url, until)
-            if isinstance(reached, MemberflowError):
-                return reached
-            return self._start(reached, method, request, until - time.monotonic())
+        def start(url: str) -> Any | MemberflowError:
+            connection = self._try_connect(url, deadline)
+            if isinstance(connection, MemberflowError):
+                return connection
+            return self._start(connection, method, request, deadline - time.monotonic())
 
-        # A silent member holds up the check of its own certificate, and not the calls to the others.
-        started = _at_once(ask, urls, threads=not all(map(self._is_ready, urls)))
-        answers = {url: self._result(url, each) for url, each in zip(urls, started, strict=True)}
-        strange, within = (
-            [a for a in answers.values() if needs_diagnosis(a)],
-            min(DIAGNOSIS_DEADLINE, until - time.monotonic()),
-        )
-        if within > 0:
-            answers |= {e.endpoint: e for e in _at_once(lambda e: diagnose(e, self._access, within), strange)}
-        return answers
+        # With threads, an unresponsive member delays only its own certificate check, not the requests to the others.
+        futures = _map_concurrently(start, urls, threads=not all(map(self._is_ready, urls)))
+        responses = {url: self._result(url, future) for url, future in zip(urls, futures, strict=True)}
+        unexplained = [response for response in responses.values() if needs_diagnosis(response)]
+        timeout = min(DIAGNOSIS_DEADLINE, deadline - time.monotonic())
+        if timeout > 0:
+            diagnosed = _map_concurrently(lambda error: diagnose(error, self._access, timeout), unexplained)
+            responses |= {error.endpoint: error for error in diagnosed}
+        return responses
 
-    def _start(self, connection: Connection, method: str, request: Any, deadline: float) -> Any:
-        # With `hasleader`, a member without a leader says so at once instead of hanging. Local answers need none.
+    def _start(self, connection: Connection, method: str, request: Any, timeout: float) -> Any:
+        # With `hasleader`, a member without a leader fails fast instead of hanging. Local reads do not need a leader.
         is_local = method == "Status" or not getattr(request, "linearizable", True)
         metadata = [] if is_local else [("hasleader", "true")]
-        metadata += self._token_for(connection.url)
-        return connection.calls[method].future(request, timeout=max(0.0, deadline), metadata=metadata)
+        metadata += self._token_metadata(connection.url)
+        return connection.calls[method].future(request, timeout=max(0.0, timeout), metadata=metadata)
 
-    def _result(self, url: str, started: Any) -> Any | MemberflowError:
-        if isinstance(started, MemberflowError):
-            return started
+    def _result(self, url: str, future: Any) -> Any | MemberflowError:
+        if isinstance(future, MemberflowError):
+            return future
         try:
-            answer = started.result()
+            response = future.result()
         except grpc.RpcError as error:
-            named = from_rpc(error, url)
-            wants_token = has_kind(named, *_TOKEN_REFUSED) and self._access.username is not None
-            return _untrusted(url) if wants_token and not self._access.trusts(url) else named
-        if answer.ByteSize() > MAX_RESPONSE_BYTES:
-            told = f"the answer has {answer.ByteSize()} bytes, more than etcd ever sends"
-            return EtcdError(Kind.Unrecognized, told, endpoint=url)
-        return answer
+            etcd_error = from_rpc(error, url)
+            needs_token = has_kind(etcd_error, *_TOKEN_REJECTED) and self._access.username is not None
+            return _untrusted_endpoint_error(url) if needs_token and not self._access.trusts(url) else etcd_error
+        if response.ByteSize() > MAX_RESPONSE_BYTES:
+            message = f"the response is implausibly large for etcd ({response.ByteSize()} bytes)"
+            return EtcdError(Kind.Unrecognized, message, endpoint=url)
+        return response
 
-    def page(self, url: str, path: str, within: float) -> Page:
-        """The page at `path` of an endpoint, over plain HTTP and without a token. Empty where it cannot be read."""
+    def page(self, url: str, path: str, timeout: float) -> Page:
+        """GET `path` from an endpoint over HTTP, without a token. Return an empty Page on failure."""
         try:
-            headers, body = get(url, path, self._connection(url, within).context, within)
+            headers, body = get(url, path, self._connection(url, timeout).context, timeout)
             return Page(body, headers["Date"] or "")
         except (OSError, HTTPException, MemberflowError):
             return Page()
 
-    # ---- changes and streams ----
+    # ---- Mutations ----
 
-    def send(self, url: str, method: str, request: Any, deadline: float) -> Any:
+    def send(self, url: str, method: str, request: Any, timeout: float) -> Any:
         """
-        Sends a change, once and at once. Raises the named error of any failure.
+        Send a mutation immediately and without retries, and return the response. Raises a MemberflowError on failure.
 
-        It never authenticates: the checks made before the change must not grow old. After a refused token the next
-        read or `authenticate` asks for a new token.
+        This never authenticates, because the delay would make the preceding safety checks stale. If the token is
+        rejected, the next `read` or `authenticate` obtains a new one.
         """
-        used = self.token
-        if used and used.message and not self._access.trusts(url):
-            raise _untrusted(url)
-        connection = self._connection(url, deadline)
+        used_token = self.token
+        if used_token and used_token.value and not self._access.trusts(url):
+            raise _untrusted_endpoint_error(url)
+        connection = self._connection(url, timeout)
         try:
-            return self._start(connection, method, request, deadline).result()
+            return self._start(connection, method, request, timeout).result()
         except grpc.RpcError as error:
-            named = from_rpc(error, url)
-            if has_kind(named, *_TOKEN_REFUSED) and self._access.username is not None:
-                # The file has a user. Only its token was missing or old, and the next look gets one.
-                self.token, named = None, EtcdError(Kind.InvalidAuthToken, named.message, named.code, url)
-            raise named from error
+            etcd_error = from_rpc(error, url)
+            if has_kind(etcd_error, *_TOKEN_REJECTED) and self._access.username is not None:
+                # A user is configured, so the token was merely missing or stale. The next status check renews it.
+                self.token = None
+                etcd_error = EtcdError(Kind.InvalidAuthToken, etcd_error.message, etcd_error.code, url)
+            raise etcd_error from error
 
-    # ---- the token ----
+    # ---- Authentication ----
 
     def authenticate(self, voters: Collection[str]) -> None:
-        """Makes sure of a token at most GOOD_FOR seconds old, where auth is used. Raises the error of Authenticate."""
+        """
+        Ensure that the token is at most TOKEN_MAX_AGE seconds old, if a username is configured.
+
+        Raises the error of the Authenticate request.
+        """
         token = self.token
         if self._access.username is None or (token and token.age < TOKEN_MAX_AGE):
             return
         if failure := self._renew(token, voters):
             raise failure
 
-    def _token_for(self, url: str) -> list[tuple[str, str]]:
+    def _token_metadata(self, url: str) -> list[tuple[str, str]]:
         token = self.token
-        return [("token", token.message)] if token and token.message and self._access.trusts(url) else []
+        return [("token", token.value)] if token and token.value and self._access.trusts(url) else []
 
-    def _renew_for(self, answers: Responses, used: Token | None, voters: Collection[str]) -> Responses:
+    def _renew_if_needed(self, responses: Responses, used_token: Token | None, voters: Collection[str]) -> Responses:
         """
-        Renews the token that a read `used`, if its answers ask for that. Returns errors that replace answers.
+        Renew the token that a read used, if the responses call for it. Return the errors that override responses.
 
-        A client without a token asks for one even when all members answered: etcd 3.5.0 to 3.5.27 let reads pass and
-        refuse changes.
+        A client without a token requests one even if every member responded, because etcd 3.5.0 to 3.5.27 allow
+        unauthenticated reads but reject unauthenticated mutations.
         """
-        refused = [url for url, answer in answers.items() if has_kind(answer, *_TOKEN_REFUSED)]
-        heard = [*refused, *(url for url, answer in answers.items() if not isinstance(answer, MemberflowError))]
-        if used and not any(
-            not used.message or used.age > (TOKEN_MIN_AGE if u in voters else TOKEN_MAX_AGE) for u in refused
+        rejected = [url for url, response in responses.items() if has_kind(response, *_TOKEN_REJECTED)]
+        responsive = [
+            *rejected,
+            *(url for url, response in responses.items() if not isinstance(response, MemberflowError)),
+        ]
+        if used_token and not any(
+            not used_token.value or used_token.age > (TOKEN_MIN_AGE if url in voters else TOKEN_MAX_AGE)
+            for url in rejected
         ):
             return {}
-        places = sorted(voters, key=lambda url: url not in heard)
-        failure = self._renew(used, places) if heard else None
+        candidates = sorted(voters, key=lambda url: url not in responsive)
+        failure = self._renew(used_token, candidates) if responsive else None
         if failure is None:
             return {}
-        lasts = has_kind(failure, *NO_ACCESS) or isinstance(failure, InvalidConfiguration)
-        return dict.fromkeys(heard if lasts else refused, failure)
+        is_permanent = has_kind(failure, *NO_ACCESS) or isinstance(failure, InvalidConfiguration)
+        return dict.fromkeys(responsive if is_permanent else rejected, failure)
 
-    def _renew(self, used: Token | None, urls: Iterable[str]) -> MemberflowError | None:
-        """Authenticates at the first of these URLs that accepts it. Learners refuse it."""
-        with self._renewing:
-            if self.token is not used:
-                return None  # another thread has done it
+    def _renew(self, used_token: Token | None, urls: Iterable[str]) -> MemberflowError | None:
+        """Authenticate at the first URL that accepts the request (learners do not). Return the error, if any."""
+        with self._renew_lock:
+            if self.token is not used_token:
+                return None  # another thread has already renewed it
             failure: MemberflowError | None = None
             for url in filter(self._access.trusts, urls):
                 try:
-                    self.token = Token(self._ask_token(url), time.monotonic())
+                    self.token = Token(self._request_token(url), time.monotonic())
                 except MemberflowError as error:
                     if has_kind(error, Kind.AuthFailed):
-                        return error  # every member would say so
+                        return error  # every member would reject the same password
                     failure = error
                 else:
                     return None
             return failure
 
-    def _ask_token(self, url: str) -> str:
+    def _request_token(self, url: str) -> str | None:
+        """Send Authenticate to one endpoint. Return the token, or None if the cluster has auth disabled."""
         assert self._access.password_file
         try:
             password = self._access.password_file.read_text("utf-8-sig").rstrip("\r\n")
         except (OSError, UnicodeDecodeError) as error:
-            why = error.strerror if isinstance(error, OSError) else "not UTF-8"
-            raise InvalidConfiguration(f"cannot read {self._access.password_file}: {why}") from None
+            cause = error.strerror if isinstance(error, OSError) else "not UTF-8"
+            raise InvalidConfiguration(f"cannot read {self._access.password_file}: {cause}") from None
         request = rpc_pb2.AuthenticateRequest(name=self._access.username, password=password)
         connection = self._connection(url, AUTH_DEADLINE)
         try:
-            answer = connection.calls["Authenticate"](request, timeout=AUTH_DEADLINE, metadata=[("hasleader", "true")])
-            return str(answer.token)
+            response = connection.calls["Authenticate"](
+                request, timeout=AUTH_DEADLINE, metadata=[("hasleader", "true")]
+            )
+            return str(response.token)
         except grpc.RpcError as error:
-            named = from_rpc(error, url)
-            if named.kind is Kind.AuthNotEnabled:
-                return ""
-            raise named from error
+            etcd_error = from_rpc(error, url)
+            if etcd_error.kind is Kind.AuthNotEnabled:
+                return None
+            raise etcd_error from error
 
 
-def _at_once(work: Callable[[S], T], subjects: Collection[S], *, threads: bool = True) -> list[T]:
-    if not subjects or not threads:
-        return list(map(work, subjects))
-    with ThreadPoolExecutor(len(subjects)) as pool:
-        return list(pool.map(work, subjects))
+def _map_concurrently(function: Callable[[S], T], items: Collection[S], *, threads: bool = True) -> list[T]:
+    if not items or not threads:
+        return list(map(function, items))
+    with ThreadPoolExecutor(len(items)) as pool:
+        return list(pool.map(function, items))
 
 
-def _untrusted(url: str) -> EtcdError:
-    told = "the member asks for a token, which goes to endpoints of the file and to TLS by the cluster's CA alone"
-    return EtcdError(Kind.Untrusted, told, endpoint=url)
+def _untrusted_endpoint_error(url: str) -> EtcdError:
+    message = "the member requires an auth token, which is sent only to configured endpoints or over verified TLS"
+    return EtcdError(Kind.Untrusted, message, endpoint=url)

@@ -1,8 +1,8 @@
 """
-One look at a cluster: it asks every member, and finds the members, the leader and the valid member list.
+A single status check, which queries every member to determine the leader and the authoritative member list.
 
-It never asks a learner for the list. It believes no answer from another cluster, or from another member than the
-member that it asked. All its questions share one deadline.
+Learners are never asked for the member list. A response is discarded if it comes from another cluster, or from a
+member other than the one expected at that URL. All requests of a check share one deadline.
 """
 
 from __future__ import annotations
@@ -13,6 +13,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from memberflow.etcd import parsing
+from memberflow.etcd.errors import is_timeout
 from memberflow.etcd.rpc import MAX_URLS, Responses
 from memberflow.etcd.stubs import rpc_pb2
 from memberflow.membership.errors import ClusterUnreachable, InvalidConfiguration, MemberflowError
@@ -20,99 +21,100 @@ from memberflow.membership.etcd_errors import NO_ACCESS, Kind, has_kind
 from memberflow.membership.model import ClusterStatus, Member
 from memberflow.membership.quorum_loss import quorum_loss_error
 
-# Seconds. A linearizable list without quorum would hang for etcd's own 7.
+# The timeout of each request, in seconds. Without quorum, a linearizable read would hang until etcd's own 7 s timeout.
 DEADLINE = 2.0
 
-STATUS = rpc_pb2.StatusRequest()
-LIST = rpc_pb2.MemberListRequest(linearizable=True)
-#: A member's own list, which it also gives without a leader.
-OWN_LIST = rpc_pb2.MemberListRequest()
+STATUS_REQUEST = rpc_pb2.StatusRequest()
+LINEARIZABLE_LIST_REQUEST = rpc_pb2.MemberListRequest(linearizable=True)
+#: Reads a member's local, possibly stale list, which works without a leader.
+LOCAL_LIST_REQUEST = rpc_pb2.MemberListRequest()
 
-# Of the causes that a person reads, those that a slow connection has, too.
-_LATE = ("no answer in time", "nothing came", "timed out")
+_LATENCY_HINT = "If the members are running, network latency may be the cause: the round trip must be below 0.4 s"
 
-# Takes URLs, a method, a request and seconds. Returns the answer or the error of each URL.
-Read = Callable[[Iterable[str], str, Any, float], Responses]
+# Takes URLs, a method name, a request and a timeout in seconds. Returns the response or the error of each URL.
+ReadFunction = Callable[[Iterable[str], str, Any, float], Responses]
 
 
 @dataclass(frozen=True)
 class Topology:
-    """Where the members of a cluster are, by the last look. Replaced as a whole."""
+    """An immutable snapshot of where a cluster's members can be reached, as of the last status check."""
 
-    #: 0: no look yet.
+    #: 0 before the first status check.
     cluster_id: int = 0
     #: The ID of the member at each client URL.
-    owner: dict[str, str] = field(default_factory=dict)
+    member_by_url: dict[str, str] = field(default_factory=dict)
     #: The client URLs that the voters advertise.
     voter_urls: tuple[str, ...] = ()
-    #: Client URLs through which a linearizable list was read.
+    #: The client URLs that served a linearizable member list.
     readers: tuple[str, ...] = ()
-    #: The leader's ID. Empty: none is known.
+    #: The leader's ID, or empty if no leader is known.
     leader: str = ""
-    #: The URL at which the leader answered, or its advertised URL when it must not be asked. Empty: there is none.
-    leader_url: str = ""
+    #: The URL at which the leader responded, or its advertised URL if it must not be queried. None if there is neither.
+    leader_url: str | None = None
 
-    def urls_of(self, known: Iterable[str], avoid: Collection[str]) -> list[str]:
-        """The URLs among `known`, each once, without those that are in `avoid` or belong to a member in it."""
-        return [url for url in dict.fromkeys(known) if url not in avoid and self.owner.get(url) not in avoid]
+    def filter_urls(self, urls: Iterable[str], avoid: Collection[str]) -> list[str]:
+        """Return `urls` without duplicates, omitting those that `avoid` names by URL or by member ID."""
+        return [url for url in dict.fromkeys(urls) if url not in avoid and self.member_by_url.get(url) not in avoid]
 
 
 class StatusCheck:
     """
-    One look, from the first question to the last answer.
+    One status check. The constructor sends all requests; `status` and `topology` return the results.
 
-    It asks the `known` URLs, then every member that they list. Voters come before learners, so that writes in between
-    never overstate a lag. `agree` returns the ID of the cluster that gave the first answers. `left`: the IDs of members
-    that have left and are still listed. They are not asked.
-    Raises ClusterUnreachable when no list could be read or, if there is one, an error that will not go away by waiting.
+    It queries `known_urls` first, and then every member that they list. Voters are queried before learners, so that
+    writes in between cannot inflate a learner's lag. `select_cluster` returns the cluster ID, given the first
+    responses. Members in `avoid` and zombie members in `zombie_ids` are not queried. `deadline` is a monotonic time.
+
+    If no member list can be read, it raises a permanent error if there is one (rejected credentials or an invalid
+    configuration), and ClusterUnreachable otherwise.
     """
 
     def __init__(
         self,
-        read: Read,
-        known: list[str],
+        read: ReadFunction,
+        known_urls: list[str],
         avoid: Collection[str],
-        until: float,
-        agree: Callable[[Responses], int],
-        left: Collection[str],
+        deadline: float,
+        select_cluster: Callable[[Responses], int],
+        zombie_ids: Collection[str],
     ) -> None:
         self._read = read
         self._avoid = avoid
-        self._left = left
-        self._until = until
-        #: The answer or the error of each URL to `Status`.
-        self._answers: Responses = {}
-        #: The lists of voters by URL.
+        self._zombie_ids = zombie_ids
+        self._deadline = deadline
+        #: The Status response or the error of each URL.
+        self._status_responses: Responses = {}
+        #: The voters' MemberList responses, by URL.
         self._lists: dict[str, Any] = {}
-        first = self._ask(known, "Status", STATUS)
-        self.cluster_id = agree(first)
-        unread = self._read_lists(self._note(first))
-        if not self._lists and any(has_kind(error, Kind.LeaderChanged) for error in unread.values()):
-            # These reads met an election. It is over now.
-            unread = self._read_lists(self._note(self._ask(known, "Status", STATUS)))
+        initial_responses = self._query(known_urls, "Status", STATUS_REQUEST)
+        self.cluster_id = select_cluster(initial_responses)
+        list_errors = self._read_lists(self._record_statuses(initial_responses))
+        if not self._lists and any(has_kind(error, Kind.LeaderChanged) for error in list_errors.values()):
+            # An election interrupted the reads. It has finished, so try once more.
+            list_errors = self._read_lists(self._record_statuses(self._query(known_urls, "Status", STATUS_REQUEST)))
         if not self._lists:
-            raise self._why_no_list(unread)
-        listed = parsing.common_list(self._listed())
-        # Learners always come after the leader.
-        others = [m for m in listed if m.id not in avoid and m.id not in left]
-        unasked = {url: m for m in others for url in m.client_urls if m.is_learner or url not in known}
-        urls = [url for url in unasked if url not in avoid][: max(8, MAX_URLS - len(known))]
-        self._read_lists(self._note(self._ask(urls, "Status", STATUS)))
-        self._judge()
+            raise self._explain_failure(list_errors)
+        members = parsing.common_list(self._member_lists())
+        # Learners are queried (again) in this round, so that their status is always newer than the leader's.
+        eligible = [m for m in members if m.id not in avoid and m.id not in zombie_ids]
+        pending = {url: m for m in eligible for url in m.client_urls if m.is_learner or url not in known_urls}
+        urls = [url for url in pending if url not in avoid][: max(8, MAX_URLS - len(known_urls))]
+        self._read_lists(self._record_statuses(self._query(urls, "Status", STATUS_REQUEST)))
+        self._evaluate()
 
     @property
-    def listed(self) -> frozenset[str]:
+    def listed_ids(self) -> frozenset[str]:
         """The IDs of all members that any voter lists."""
-        return frozenset(m.id for _, members in self._ordered.values() for m in members)
+        return frozenset(m.id for _, members in self._ranked_lists.values() for m in members)
 
-    def status(self, left: Collection[str] = ()) -> ClusterStatus:
-        """
-        The result, without the numbers that do not come from etcd's gRPC answers.
-
-        `left`: the IDs of members that have left and are still listed.
-        """
-        united = {i for i, own in self.statuses.items() if (own.leader, own.term) == (self.leader, self.term)}
-        members, list_conflicts = parsing.agree_on_members(self._ordered, left, united)
+    def status(self, zombie_ids: Collection[str] = ()) -> ClusterStatus:
+        """Return the cluster status as far as gRPC reveals it, with the members in `zombie_ids` marked as zombies."""
+        same_leader_ids = {
+            member_id
+            for member_id, status in self.statuses.items()
+            if (status.leader, status.term) == (self.leader, self.term)
+        }
+        members, list_conflicts = parsing.agree_on_members(self._ranked_lists, zombie_ids, same_leader_ids)
         return ClusterStatus(
             cluster_id=parsing.hex_id(self.cluster_id),
             leader=self.leader,
@@ -120,100 +122,130 @@ class StatusCheck:
             members=members,
             statuses=self.statuses,
             unresponsive=self.unresponsive,
-            readers=tuple(sorted({who for who, _ in self._listed().values()})),
+            readers=tuple(sorted({member_id for member_id, _ in self._member_lists().values()})),
             list_conflicts=list_conflicts,
         )
 
     def topology(self) -> Topology:
-        """Where to send the next calls."""
-        owner = {url: parsing.hex_id(a.header.member_id) for url, a in successful(self._answers).items()}
-        members = [m for m in self.members if m.id not in self._left]
-        owner |= {url: m.id for m in members for url in m.client_urls}
+        """Return the topology, which determines where subsequent requests are sent."""
+        member_by_url = {
+            url: parsing.hex_id(response.header.member_id)
+            for url, response in successful(self._status_responses).items()
+        }
+        members = [m for m in self.members if m.id not in self._zombie_ids]
+        member_by_url |= {url: m.id for m in members for url in m.client_urls}
         return Topology(
             cluster_id=self.cluster_id,
-            owner=owner,
+            member_by_url=member_by_url,
             voter_urls=tuple(url for m in members if not m.is_learner for url in m.client_urls)[:MAX_URLS],
             readers=tuple(self._lists),
             leader=self.leader,
-            leader_url=next(iter(self._leader_urls()), ""),
+            leader_url=next(iter(self._leader_urls()), None),
         )
 
-    def _ask(self, urls: Iterable[str], method: str, request: Any) -> Responses:
-        return self._read(urls, method, request, max(0.0, min(DEADLINE, self._until - time.monotonic())))
+    def _query(self, urls: Iterable[str], method: str, request: Any) -> Responses:
+        return self._read(urls, method, request, max(0.0, min(DEADLINE, self._deadline - time.monotonic())))
 
-    def _note(self, statuses: Responses) -> list[str]:
-        """Takes these statuses, and returns the URLs of the voters among them."""
-        told = parsing.of_cluster(statuses, self.cluster_id)
-        self._answers |= told
-        return [url for url, a in successful(told).items() if not a.isLearner]
+    def _record_statuses(self, statuses: Responses) -> list[str]:
+        """Record Status responses, and return the URLs of those that came from voters."""
+        responses = parsing.of_cluster(statuses, self.cluster_id)
+        self._status_responses |= responses
+        return [url for url, response in successful(responses).items() if not response.isLearner]
 
     def _read_lists(self, urls: Iterable[str]) -> Responses:
-        """Reads the lists of these voters. Returns the errors of voters that gave none."""
-        lists = parsing.of_cluster(self._ask(urls, "MemberList", LIST), self.cluster_id)
+        """Read a linearizable member list from each of these voters. Return the errors by URL."""
+        lists = parsing.of_cluster(self._query(urls, "MemberList", LINEARIZABLE_LIST_REQUEST), self.cluster_id)
         self._lists |= successful(lists)
         return {url: error for url, error in lists.items() if isinstance(error, MemberflowError)}
 
-    def _why_no_list(self, unread: Responses) -> MemberflowError:
-        """An error that will not go away by waiting, if there is one. Otherwise the lack of a quorum, or all causes."""
-        errors = [a for a in (*self._answers.values(), *unread.values()) if isinstance(a, MemberflowError)]
-        if refused := next((e for e in errors if has_kind(e, *NO_ACCESS) or isinstance(e, InvalidConfiguration)), None):
-            return refused
-        mute = [url for url, error in unread.items() if has_kind(error, Kind.DeadlineExceeded, Kind.NoLeader)]
-        if own := successful(parsing.of_cluster(self._ask(mute, "MemberList", OWN_LIST), self.cluster_id)):
-            members = parsing.read_members(next(iter(own.values())))
-            urls = [url for m in members for url in m.client_urls if url not in self._answers]
-            self._note(self._ask(urls[:MAX_URLS], "Status", STATUS))
-            _, silent = parsing.identify(members, self._answers, self._avoid)
-            if error := quorum_loss_error(members, silent):
+    def _explain_failure(self, list_errors: Responses) -> MemberflowError:
+        """Explain why no member list was read: a permanent error, else quorum loss, else every endpoint's error."""
+        for result in (*self._status_responses.values(), *list_errors.values()):
+            if has_kind(result, *NO_ACCESS) or isinstance(result, InvalidConfiguration):
+                return result
+        no_quorum_urls = [
+            url for url, error in list_errors.items() if has_kind(error, Kind.DeadlineExceeded, Kind.NoLeader)
+        ]
+        if local_lists := successful(
+            parsing.of_cluster(self._query(no_quorum_urls, "MemberList", LOCAL_LIST_REQUEST), self.cluster_id)
+        ):
+            members = parsing.read_members(next(iter(local_lists.values())))
+            urls = [url for m in members for url in m.client_urls if url not in self._status_responses]
+            self._record_statuses(self._query(urls[:MAX_URLS], "Status", STATUS_REQUEST))
+            _, unresponsive = parsing.identify(members, self._status_responses, self._avoid)
+            if error := quorum_loss_error(members, unresponsive):
                 return error
-        told = [str(a) for a in self._answers.values() if isinstance(a, MemberflowError)]
-        error = ClusterUnreachable("; ".join([*told, *describe_failures(unread)]) or "no endpoint answered")
-        if any(text in str(each) for each in errors for text in _LATE):
-            error.hint += ". A worker must be near them: a round trip of 0.4 s is too long"
+        causes = [
+            str(response) for response in self._status_responses.values() if isinstance(response, MemberflowError)
+        ]
+        error = ClusterUnreachable("; ".join([*causes, *describe_failures(list_errors)]) or "no endpoint responded")
+        if self._may_be_latency():
+            error.hint = f"{error.hint}. {_LATENCY_HINT}"
         return error
 
-    def _judge(self) -> None:
-        """Finds leader, list and identities. An answer that the other voters refute is an error from here on."""
-        listed = self._listed()
-        common = parsing.common_list(listed)
-        voters = {m.id for m in common if not m.is_learner}
-        own, _ = parsing.identify(common, self._answers, self._avoid)
-        told = {who: status for who, status in own.items() if who in voters}
-        for url, error in parsing.refuted(told, len(voters)).items():
-            self._answers[url] = error
+    def _may_be_latency(self) -> bool:
+        """
+        Return whether network latency could explain the failure, which requires that every Status request timed out.
+
+        A member that accepted a connection and responded to Status within one timeout is close enough, so if its
+        linearizable read then times out, the cluster is at fault. A refused connection is not caused by latency either.
+        """
+        return bool(self._status_responses) and all(map(is_timeout, self._status_responses.values()))
+
+    def _evaluate(self) -> None:
+        """Determine the leader, the member list and each member's status, discarding responses with a refuted term."""
+        lists = self._member_lists()
+        majority_list = parsing.common_list(lists)
+        voters = {m.id for m in majority_list if not m.is_learner}
+        statuses, _ = parsing.identify(majority_list, self._status_responses, self._avoid)
+        voter_statuses = {member_id: status for member_id, status in statuses.items() if member_id in voters}
+        for url, error in parsing.refuted(voter_statuses, len(voters)).items():
+            self._status_responses[url] = error
             self._lists.pop(url, None)
         if not self._lists:
-            raise ClusterUnreachable("only a member whose term the others refute gave a member list")
-        believed = [s for s in told.values() if not any(isinstance(self._answers[u], MemberflowError) for u in s.urls)]
-        self.leader, self.term = parsing.agree_on_leader(believed)
-        # The leader's list first, and those of refuted members last: they show another cluster with the same ID.
-        ordered = sorted(listed.items(), key=lambda item: (item[0] not in self._lists, item[1][0] != self.leader))
-        self._ordered = dict(ordered)
-        self.members = ordered[0][1][1]
-        self.statuses, self.unresponsive = parsing.identify(self.members, self._answers, self._avoid)
+            raise ClusterUnreachable("the only member list came from a member whose raft term the other voters refute")
+        trusted = [
+            s
+            for s in voter_statuses.values()
+            if not any(isinstance(self._status_responses[u], MemberflowError) for u in s.urls)
+        ]
+        self.leader, self.term = parsing.agree_on_leader(trusted)
+        # Rank the leader's list first. Refuted members' lists come last, and are kept because they can reveal another
+        # cluster with the same ID.
+        ranked = sorted(lists.items(), key=lambda item: (item[0] not in self._lists, item[1][0] != self.leader))
+        self._ranked_lists = dict(ranked)
+        self.members = ranked[0][1][1]
+        self.statuses, self.unresponsive = parsing.identify(self.members, self._status_responses, self._avoid)
 
-    def _listed(self) -> dict[str, tuple[str, tuple[Member, ...]]]:
-        """The member that answered at each URL, and its list."""
-        return {url: (parsing.hex_id(a.header.member_id), parsing.read_members(a)) for url, a in self._lists.items()}
+    def _member_lists(self) -> dict[str, tuple[str, tuple[Member, ...]]]:
+        """Return, for each URL, the ID of the member that responded and its member list."""
+        return {
+            url: (parsing.hex_id(response.header.member_id), parsing.read_members(response))
+            for url, response in self._lists.items()
+        }
 
     def _leader_urls(self) -> tuple[str, ...]:
-        """The URLs at which the leader answered. Advertised URLs come first: another name may change its member."""
+        """Return the URLs at which the leader responded, advertised ones first, since an alias may be repointed."""
         leader = next((m for m in self.members if m.id == self.leader), None)
         advertised = leader.client_urls if leader else ()
-        # A leader that is being removed is not looked at. It must still commit and hand over its leadership.
+        # A leader that is being removed is not queried, but must still commit entries and transfer its leadership.
         if self.leader in self._avoid:
             return advertised
-        own = self.statuses.get(self.leader)
-        return tuple(sorted(own.urls, key=lambda url: url not in advertised)) if own else ()
+        status = self.statuses.get(self.leader)
+        return tuple(sorted(status.urls, key=lambda url: url not in advertised)) if status else ()
 
 
-def successful(answers: Responses) -> dict[str, Any]:
-    """The answers that are no errors."""
-    return {url: a for url, a in answers.items() if not isinstance(a, MemberflowError)}
+def successful(responses: Responses) -> dict[str, Any]:
+    """Return the responses that are not errors."""
+    return {url: response for url, response in responses.items() if not isinstance(response, MemberflowError)}
 
 
-def describe_failures(unread: Responses) -> list[str]:
-    """Why no list could be read through these URLs, for a person."""
-    mute = [url for url, error in unread.items() if has_kind(error, Kind.DeadlineExceeded, Kind.NoLeader)]
-    told = [str(error) for url, error in unread.items() if url not in mute]
-    return told + ([f"no linearizable read through {', '.join(mute)}: is there a quorum?"] if mute else [])
+def describe_failures(list_errors: Responses) -> list[str]:
+    """Describe why the member list could not be read from these URLs."""
+    no_quorum_urls = [
+        url for url, error in list_errors.items() if has_kind(error, Kind.DeadlineExceeded, Kind.NoLeader)
+    ]
+    causes = [str(error) for url, error in list_errors.items() if url not in no_quorum_urls]
+    if no_quorum_urls:
+        causes.append(f"linearizable reads failed at {', '.join(no_quorum_urls)}, so the cluster may have lost quorum")
+    return causes

@@ -1,1 +1,1 @@
-"""A whole deployment on one machine, for the demo and the tests: Temporal's dev server, etcd, a worker."""
+"""A complete single-machine deployment: the local Temporal dev server, a worker, and etcd for the demo and tests."""

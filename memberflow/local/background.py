@@ -1,8 +1,8 @@
 """
-The Temporal and the worker that run in the background for one user, as commands see them.
+The CLI's side of the per-user supervisor, which runs the local Temporal dev server and a worker in the background.
 
-A supervisor keeps them running. A command finds it by its socket, and starts it where there is none. It runs on while a
-command is connected.
+A command finds the supervisor through its Unix socket, and starts one if none is running. The supervisor does not shut
+down for idleness while a command is connected.
 """
 
 from __future__ import annotations
@@ -21,122 +21,126 @@ from typing import Any
 from memberflow.client.errors import UNAVAILABLE, USAGE, CommandError
 from memberflow.local.processes import start_python
 
-#: The last output of a new supervisor to the command that has started it: it listens.
+#: The last line that a new supervisor writes to the command that started it, once it is listening.
 READY = b"ready\n"
-#: Seconds after the last command and the last open change. Then everything ends, unless `memberflow up` started it.
-IDLE = 15 * 60
-#: The next step where Temporal or the worker has ended.
-AGAIN = "run the command again: nothing happens twice"
-# Seconds until the supervisor answers a new connection.
-_PATIENCE = 10
-# Bytes that must be free, for a new database of Temporal and for its next steps.
-_ROOM = 5_000_000
+#: Seconds without a command or an open change after which the supervisor exits, unless `memberflow up` started it.
+IDLE_TIMEOUT = 15 * 60
+#: The hint after Temporal or the worker has exited.
+RETRY_HINT = "run the command again; it is safe to re-run"
+# Seconds to wait for the supervisor to respond on a new connection.
+_CONNECT_TIMEOUT = 10
+# Enough disk space for a new Temporal database and its first writes.
+_MIN_FREE_BYTES = 5_000_000
 
 
 class Background:
     """A command's connection to the supervisor."""
 
-    def __init__(self, folder: Path, connection: socket.socket, info: dict[str, Any]) -> None:
-        self.folder = folder
+    def __init__(self, directory: Path, connection: socket.socket, info: dict[str, Any]) -> None:
+        self.folder = directory
         self.connection = connection
         #: The supervisor's process ID, its addresses, and the options with which it was started.
         self.info = info
 
     def use(self) -> None:
-        """Lets this process find its Temporal as a configured one."""
+        """Point this process at the local Temporal dev server by setting TEMPORAL_ADDRESS."""
         os.environ["TEMPORAL_ADDRESS"] = self.info["address"]
 
     def keep(self) -> None:
-        """Lets everything run until `memberflow down`."""
+        """Disable the idle timeout, so that everything runs until `memberflow down`."""
         self.connection.sendall(b"keep")
 
     def stop(self) -> None:
-        """Ends everything. Returns when all processes have ended."""
+        """Shut down gracefully, and wait until all processes have exited."""
         with suppress(OSError):
             self.connection.sendall(b"stop")
             while self.connection.recv(4096):
                 pass
 
     def kill(self) -> None:
-        """Ends everything at once, without care for its data."""
+        """Kill all processes immediately, without regard for their data."""
         with suppress(ProcessLookupError):
             os.kill(self.info["pid"], signal.SIGKILL)
         with (self.folder / "up.lock").open() as lock:
-            fcntl.flock(lock, fcntl.LOCK_EX)  # free when the last process has ended
+            fcntl.flock(lock, fcntl.LOCK_EX)  # released when the last process exits
 
     def end(self) -> CommandError | None:
-        """Why the supervisor has ended, with DONE where somebody stopped it. None while it runs."""
+        """Return why the supervisor exited, or None while it is running. The exit code is DONE after a clean stop."""
         try:
-            return _reason(self.connection.recv(65536, socket.MSG_PEEK | socket.MSG_DONTWAIT))
+            return _parse_error(self.connection.recv(65536, socket.MSG_PEEK | socket.MSG_DONTWAIT))
         except BlockingIOError:
             return None
         except ConnectionError:
-            return _reason(b"")
+            return _parse_error(b"")
 
 
-def find(folder: Path) -> Background | None:
-    """The connection to the supervisor of this folder. None where none runs."""
+def find(directory: Path) -> Background | None:
+    """Connect to the supervisor for this state directory. Return None if none is running."""
     connection = socket.socket(socket.AF_UNIX)
-    connection.settimeout(_PATIENCE)
+    connection.settimeout(_CONNECT_TIMEOUT)
     with suppress(OSError):
-        connection.connect(str(folder / "up.sock"))
+        connection.connect(str(directory / "up.sock"))
         if info := connection.makefile("rb").readline():
             connection.settimeout(None)
-            return Background(folder, connection, json.loads(info))
+            return Background(directory, connection, json.loads(info))
     connection.close()
     return None
 
 
 def start(
-    folder: Path, clusters_file: Path, port: int | None = None, ui_port: int | None = None, idle: float = IDLE
+    directory: Path,
+    clusters_file: Path,
+    port: int | None = None,
+    ui_port: int | None = None,
+    idle: float = IDLE_TIMEOUT,
 ) -> Background:
     """
-    The connection to the supervisor of this folder, which is started where none runs.
+    Connect to the supervisor for this state directory, starting one if necessary.
 
-    `port`: where Temporal is open to the whole machine. None: nowhere. `ui_port`: None for any port.
-    Raises CommandError with the reason when it can't begin.
+    If `port` is given, Temporal also listens there, for every user of the machine. If `ui_port` is None, any free port
+    may be used. `idle` is the idle timeout in seconds. Raises CommandError if the supervisor cannot start.
     """
-    check_folder(folder)
+    check_folder(directory)
     options = {"clusters_file": str(clusters_file.absolute()), "port": port, "ui_port": ui_port, "idle": idle}
-    while (found := find(folder)) is None:
-        launch(folder, options)
-    return found
+    while (supervisor := find(directory)) is None:
+        launch(directory, options)
+    return supervisor
 
 
-def check_folder(folder: Path) -> None:
-    """Raises CommandError with USAGE where Temporal could not write its data, as on a full disk."""
+def check_folder(directory: Path) -> None:
+    """Raise CommandError (USAGE) if Temporal could not write to the state directory, for example on a full disk."""
     try:
-        folder.mkdir(parents=True, exist_ok=True)
-        folder.chmod(0o700)
-        with TemporaryFile(dir=folder) as file:
-            file.write(bytes(_ROOM))
+        directory.mkdir(parents=True, exist_ok=True)
+        directory.chmod(0o700)
+        with TemporaryFile(dir=directory) as file:
+            file.write(bytes(_MIN_FREE_BYTES))
     except OSError as error:
-        hint = "free some space, or name another folder in XDG_STATE_HOME. Open changes are in this one"
-        raise CommandError(USAGE, f"{folder} can't be written: {error.strerror}", hint) from error
+        hint = "free up disk space, or set XDG_STATE_HOME to another directory (open changes stay in this one)"
+        raise CommandError(USAGE, f"cannot write to {directory}: {error.strerror}", hint) from error
 
 
-def launch(folder: Path, options: dict[str, Any]) -> None:
+def launch(directory: Path, options: dict[str, Any]) -> None:
     """
-    Starts a supervisor. Returns when it listens, or when another one does.
+    Start a supervisor, and wait until it or a concurrently started one is listening.
 
-    Raises CommandError with its reason when it can't begin.
+    Raises CommandError with the supervisor's error if it cannot start.
     """
-    command = ("-m", "memberflow.local.supervisor", str(folder), json.dumps(options))
-    nothing = subprocess.DEVNULL
-    process = start_python(*command, stdin=nothing, stdout=nothing, stderr=subprocess.PIPE)
+    command = ("-m", "memberflow.local.supervisor", str(directory), json.dumps(options))
+    devnull = subprocess.DEVNULL
+    process = start_python(*command, stdin=devnull, stdout=devnull, stderr=subprocess.PIPE)
     assert process.stderr
-    with process.stderr as words:  # it closes them when it listens
-        said = words.read()
-    if not said.endswith(READY):
+    with process.stderr as stderr:  # the supervisor closes it once it is listening
+        output = stderr.read()
+    if not output.endswith(READY):
         process.wait()
-        raise _reason(said)
+        raise _parse_error(output)
 
 
-def _reason(said: bytes) -> CommandError:
-    """The error in the last line that a supervisor said."""
-    last = said.decode(errors="replace").strip().rpartition("\n")[2]
+def _parse_error(output: bytes) -> CommandError:
+    """Parse the error in the last line of a supervisor's output."""
+    last_line = output.decode(errors="replace").strip().rpartition("\n")[2]
     try:
-        return CommandError(*json.loads(last))
+        return CommandError(*json.loads(last_line))
     except ValueError:
-        killed = CommandError(UNAVAILABLE, "the Temporal and the worker of this machine were killed", AGAIN)
-        return CommandError(UNAVAILABLE, last) if last else killed
+        killed = CommandError(UNAVAILABLE, "the local Temporal dev server and worker were killed", RETRY_HINT)
+        return CommandError(UNAVAILABLE, last_line) if last_line else killed

@@ -1,10 +1,11 @@
-"""The demo's etcd members, and the Temporal and the worker that `memberflow up` would start for them."""
+"""The demo environment: an etcd cluster behind fault-injecting proxies, a local Temporal dev server, a worker."""
 
 from __future__ import annotations
 
 import asyncio
 import json
 import subprocess
+import time
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass
@@ -15,30 +16,34 @@ from memberflow.local.etcd_cluster import LocalMember, bootstrap, kill_all
 from memberflow.local.processes import free_port, start_python
 
 CLUSTER = "demo"
-NEW = "etcd-4"
+NEW_MEMBER = "etcd-4"
+
+# Seconds. etcd rejects membership changes until the members have been connect_to_temporal for 5 s (HealthInterval in
+# server/etcdserver/server.go). The rest is a margin.
+_HEALTH_INTERVAL = 5.3
 
 
-class Relays:
+class LossyProxies:
     """
-    One relay in front of each of these members, all in one process, which ends with this one.
+    One proxy in front of each upstream port. Each proxy drops the first response to `method`.
 
-    Each relay loses the first answer to `method`.
+    The proxies run in a single child process, which exits with this one.
     """
 
-    def __init__(self, upstreams: Sequence[int], method: str, folder: Path) -> None:
+    def __init__(self, upstreams: Sequence[int], method: str, directory: Path) -> None:
         ports = [free_port() for _ in upstreams]
-        #: The URLs of the relays, in the order of the members.
+        #: The proxies' URLs, in the order of `upstreams`.
         self.urls = [f"http://127.0.0.1:{port}" for port in ports]
-        self._seen = folder / "relays.txt"
-        ways = [f"{port}:{upstream}" for port, upstream in zip(ports, upstreams, strict=True)]
-        with self._seen.open("wb") as out:
+        self._log = directory / "proxies.log"
+        routes = [f"{port}:{upstream}" for port, upstream in zip(ports, upstreams, strict=True)]
+        with self._log.open("wb") as out:
             self._process = start_python(
-                "-m", "memberflow.etcd.relay", method, *ways, stdin=subprocess.PIPE, stdout=out
+                "-m", "memberflow.etcd.relay", method, *routes, stdin=subprocess.PIPE, stdout=out
             )
 
-    def calls(self) -> list[str]:
-        """`lost` or `passed` for each call to the method, in order."""
-        return self._seen.read_text().split()
+    def requests(self) -> list[str]:
+        """Return "lost" or "passed" for each request to the method, in order."""
+        return self._log.read_text().split()
 
     def stop(self) -> None:
         assert self._process.stdin
@@ -51,34 +56,46 @@ class Relays:
 
 @dataclass(frozen=True)
 class Demo:
-    """The processes of the demo."""
+    """The demo's processes."""
 
-    #: Three voters, each behind a relay, and the member that will join.
+    #: Three voters, followed by the member that will join. Each is behind a proxy.
     members: list[LocalMember]
-    relays: Relays
+    proxies: LossyProxies
     background: Background
+    #: When all voters were serving, by `time.monotonic()`.
+    serving_since: float
+
+    async def wait_until_reconfigurable(self) -> None:
+        """Wait until the cluster is old enough for etcd to accept a membership change."""
+        await asyncio.sleep(max(0.0, self.serving_since + _HEALTH_INTERVAL - time.monotonic()))
 
 
-async def start_demo(binary: Path, folder: Path, ending: ExitStack, say: Callable[[str], None]) -> Demo:
+async def start_demo(binary: Path, directory: Path, cleanup: ExitStack, report: Callable[[str], None]) -> Demo:
     """
-    Starts everything, and returns when the cluster serves. `binary`: etcd's. `ending` ends the processes.
+    Start the demo's processes, and wait until the cluster is serving.
 
-    etcd refuses new members for the first five seconds of a cluster, so its members come first.
+    `binary` is the etcd executable, `cleanup` stops the processes, and `report` receives progress messages. etcd starts
+    first, so that its health interval elapses while Temporal starts.
     """
-    say("1. Three etcd members start, each behind a relay that loses the first answer to a promote.")
-    members = [LocalMember(name, binary, folder / name) for name in ("etcd-1", "etcd-2", "etcd-3", NEW)]
-    relays = Relays([member.client_port for member in members], "MemberPromote", folder)
-    ending.callback(relays.stop)
-    for member, url in zip(members, relays.urls, strict=True):
+    report("Starting 3 etcd members behind proxies that drop the MemberPromote response")
+    members = [LocalMember(name, binary, directory / name) for name in ("etcd-1", "etcd-2", "etcd-3", NEW_MEMBER)]
+    proxies = LossyProxies([member.client_port for member in members], "MemberPromote", directory)
+    cleanup.callback(proxies.stop)
+    for member, url in zip(members, proxies.urls, strict=True):
         member.advertised = url
-    ending.callback(kill_all, members)
-    serving = asyncio.get_running_loop().run_in_executor(None, bootstrap, members[:-1], "memberflow-demo")
-    serving.add_done_callback(lambda done: done.cancelled() or done.exception())  # an interrupt may come before
+    cleanup.callback(kill_all, members)
 
-    say("2. Temporal's dev server starts, and a memberflow worker: the only process that speaks to etcd.")
-    clusters = folder / "clusters.toml"
-    clusters.write_text(f"[clusters.{CLUSTER}]\nendpoints = {json.dumps(relays.urls[:-1])}\n")
-    background = start(folder, clusters)
-    ending.callback(background.kill)
-    await serving
-    return Demo(members, relays, background)
+    def start_cluster() -> float:
+        bootstrap(members[:-1], "memberflow-demo")
+        return time.monotonic()
+
+    serving = asyncio.get_running_loop().run_in_executor(None, start_cluster)
+    # Retrieve the exception, in case an interrupt arrives before the future is awaited.
+    serving.add_done_callback(lambda future: future.cancelled() or future.exception())
+
+    report("Starting a local Temporal dev server and a memberflow worker")
+    clusters = directory / "clusters.toml"
+    clusters.write_text(f"[clusters.{CLUSTER}]\nendpoints = {json.dumps(proxies.urls[:-1])}\n")
+    background = start(directory, clusters)
+    cleanup.callback(background.kill)
+    return Demo(members, proxies, background, await serving)

@@ -1,4 +1,4 @@
-"""Runs etcd members as processes on loopback ports."""
+"""Runs etcd members as local processes on loopback ports."""
 
 from __future__ import annotations
 
@@ -13,33 +13,33 @@ from memberflow.local import loopback
 from memberflow.local.processes import Child, clean_environment, free_port
 from memberflow.membership.errors import MemberflowError
 
-_SERIES = re.compile(r"^etcd_server_learner_promote_(successes|failures)(?:\{[^}]*\})? (\S+)$", re.MULTILINE)
+_PROMOTE_METRICS = re.compile(r"^etcd_server_learner_promote_(successes|failures)(?:\{[^}]*\})? (\S+)$", re.MULTILINE)
 
 
 class LocalFailure(MemberflowError):
-    """A process of the local deployment did not come up."""
+    """A process of the local deployment failed to start."""
 
 
 @dataclass
 class LocalMember:
-    """One etcd member. It keeps its ports when its process is started again."""
+    """A local etcd member. It keeps its ports across restarts."""
 
     name: str
     binary: Path
     folder: Path
     client_port: int = field(default_factory=free_port)
     peer_port: int = field(default_factory=free_port)
-    #: The client URL that the member publishes: that of a process in front of it. Empty: its own.
+    #: The client URL to advertise, if a relay is in front of the member. Empty to advertise its own.
     advertised: str = ""
-    #: The peer URL at which others reach the member: that of a process in front of it. Empty: its own.
+    #: The peer URL to advertise, if a relay is in front of the member. Empty to advertise its own.
     peer: str = ""
     #: The scheme of the client URL.
     scheme: str = "http"
-    #: Further flags of etcd.
+    #: Additional etcd flags.
     flags: tuple[str, ...] = ()
-    #: The latest process. None before the first start.
+    #: The most recent process, or None before the first start.
     process: Child | None = None
-    #: Seconds on the monotonic clock at which the latest process started.
+    #: The monotonic time at which the most recent process started.
     started_at: float = 0.0
 
     @property
@@ -52,7 +52,7 @@ class LocalMember:
 
     @property
     def command(self) -> list[str]:
-        """The command that starts its process."""
+        """The command line that starts the member."""
         return [
             str(self.binary),
             f"--data-dir={self.folder / 'data'}",
@@ -63,7 +63,7 @@ class LocalMember:
         ]
 
     def start(self, env: dict[str, str] | None = None) -> None:
-        """Starts the process. `env`: the ETCD_* values of a first start."""
+        """Start the process. For a first start, pass the member env (the ETCD_* variables) as `env`."""
         self.folder.mkdir(parents=True, exist_ok=True)
         environment = {**clean_environment(), "ETCD_NAME": self.name, "ETCD_LOG_LEVEL": "warn", **(env or {})}
         self.started_at = time.monotonic()
@@ -78,15 +78,15 @@ class LocalMember:
         self.process.kill()
 
     def is_serving(self) -> bool:
-        """Whether the client port answers."""
+        """Return whether the client port responds."""
         try:
             loopback.get(f"{self.client_url}/version", timeout=1)
         except OSError:
             return False
         return True
 
-    def answers_peers(self) -> bool:
-        """Whether it answers at its peer port, even if it refuses a stranger without a certificate."""
+    def is_peer_port_responding(self) -> bool:
+        """Return whether the peer port responds, even if only to reject a client without a certificate."""
         try:
             with socket.create_connection(("127.0.0.1", self.peer_port), timeout=1) as peer:
                 peer.sendall(b"GET /version HTTP/1.0\r\n\r\n")
@@ -96,24 +96,24 @@ class LocalMember:
         return True
 
     def wait_until_serving(self, timeout: float = 20.0) -> None:
-        """Waits until the member serves. Raises LocalFailure, with the end of its log, after `timeout` seconds."""
+        """Wait until the client port responds. Raises LocalFailure, with the log's tail, after `timeout` seconds."""
         self._wait_until(self.is_serving, timeout)
 
     def wait_until_it_answers_peers(self, timeout: float = 20.0) -> None:
-        """Raises LocalFailure, with the end of its log, after `timeout` seconds."""
-        self._wait_until(self.answers_peers, timeout)
+        """Wait until the peer port responds. Raises LocalFailure, with the log's tail, after `timeout` seconds."""
+        self._wait_until(self.is_peer_port_responding, timeout)
 
     def _wait_until(self, condition: Callable[[], bool], timeout: float) -> None:
         deadline = time.monotonic() + timeout
         while not condition():
             if self.process is None or self.process.exit_code() is not None or time.monotonic() > deadline:
                 log = self.process.last_lines() if self.process else "never started"
-                raise LocalFailure(f"etcd member {self.name} does not serve:\n{log}")
+                raise LocalFailure(f"etcd member {self.name} failed to start:\n{log}")
             time.sleep(0.02)
 
 
 def kill_all(members: list[LocalMember]) -> None:
-    """Kills the members that were started."""
+    """Kill every member that has been started."""
     for member in members:
         if member.process:
             member.kill()
@@ -121,11 +121,11 @@ def kill_all(members: list[LocalMember]) -> None:
 
 def bootstrap(members: list[LocalMember], token: str) -> None:
     """
-    Starts a new cluster of these members and waits until all of them serve.
+    Bootstrap a new cluster from these members, and wait until all of them serve clients.
 
-    A new member asks the others whether they have a cluster already, and waits a second for each of them that listens
-    and does not answer yet (measured on 3.7). So each is started when the one before it answers.
-    Raises LocalFailure when a member does not. Then none of them runs.
+    A starting member checks whether its peers already form a cluster, and waits one second for each peer that is
+    listening but not yet responding (measured on 3.7). Each member is therefore started only after the previous one
+    responds. If a member fails to start, all are killed and LocalFailure is raised.
     """
     cluster = ",".join(f"{m.name}={m.peer_url}" for m in members)
     try:
@@ -150,16 +150,16 @@ def bootstrap(members: list[LocalMember], token: str) -> None:
 
 def promotes(client_urls: Iterable[str]) -> tuple[int, int]:
     """
-    The number of successful and of failed promotes, summed over these members. A member that is down is left out.
+    Return the numbers of successful and failed promotions, summed over these members. Unreachable ones are skipped.
 
-    etcd counts them on the leader only (`etcd_server_learner_promote_successes` and `_failures`).
+    Only the leader counts promotions (`etcd_server_learner_promote_successes` and `_failures`).
     """
     total = {"successes": 0.0, "failures": 0.0}
     for url in client_urls:
         try:
-            text = loopback.get(f"{url}/metrics", timeout=3).decode()
+            metrics = loopback.get(f"{url}/metrics", timeout=3).decode()
         except OSError:
             continue
-        for kind, value in _SERIES.findall(text):
-            total[kind] += float(value)
+        for result, value in _PROMOTE_METRICS.findall(metrics):
+            total[result] += float(value)
     return int(total["successes"]), int(total["failures"])

@@ -1,7 +1,7 @@
 """
-How this machine reaches etcd already, as the table of a cluster in the clusters file.
+Detects how this machine already connects to etcd, in order to generate a cluster's table for the clusters file.
 
-Every operator of etcd has the variables of etcdctl, and every control plane node has the flags of its API server.
+etcd operators usually have the ETCDCTL_* variables set, and a Kubernetes control plane node has kube-apiserver's flags.
 """
 
 from __future__ import annotations
@@ -15,66 +15,68 @@ from pathlib import Path
 from memberflow.membership.errors import InvalidConfiguration
 
 API_SERVER = Path("/etc/kubernetes/manifests/kube-apiserver.yaml")
-# The keys of a table, by the variables of etcdctl and by the flags of kube-apiserver.
-_VARIABLES = {"ca": "ETCDCTL_CACERT", "cert": "ETCDCTL_CERT", "key": "ETCDCTL_KEY"}
-_FLAGS = {"ca": "etcd-cafile", "cert": "etcd-certfile", "key": "etcd-keyfile"}
+# The etcdctl variable and the kube-apiserver flag that correspond to each key of the clusters file.
+_ETCDCTL_VARIABLES = {"ca": "ETCDCTL_CACERT", "cert": "ETCDCTL_CERT", "key": "ETCDCTL_KEY"}
+_API_SERVER_FLAGS = {"ca": "etcd-cafile", "cert": "etcd-certfile", "key": "etcd-keyfile"}
 
 
 @dataclass(frozen=True)
 class DetectedEtcd:
     """The endpoints and credentials of one cluster."""
 
-    #: Where they were found.
+    #: Where the settings were found, for display.
     source: str
     endpoints: tuple[str, ...]
-    #: Absolute paths, by their keys in the table: ca, cert, key.
+    #: Absolute paths, keyed by `ca`, `cert` and `key`.
     files: dict[str, str] = field(default_factory=dict)
-    #: The user of etcd's auth. Empty: none.
+    #: The etcd user, or empty if auth is not used.
     username: str = ""
     password: str = field(default="", repr=False)
-    #: The domain whose SRV records name the endpoints. Empty: they are known.
+    #: The domain for SRV discovery, or empty if the endpoints are listed explicitly.
     domain: str = ""
 
     def table(self, cluster: str, password_file: Path) -> str:
-        """The cluster's table as TOML. The password is not in it."""
-        where = {"discovery_srv": self.domain} if self.domain else {"endpoints": list(self.endpoints)}
-        rows = {**where, **self.files}
+        """Return the cluster's TOML table. It refers to `password_file`, and never contains the password."""
+        location = {"discovery_srv": self.domain} if self.domain else {"endpoints": list(self.endpoints)}
+        entries = {**location, **self.files}
         if self.username:
-            rows |= {"username": self.username, "password_file": str(password_file)}
+            entries |= {"username": self.username, "password_file": str(password_file)}
         name = cluster if "." not in cluster else f'"{cluster}"'
-        lines = [f"{key} = {json.dumps(value, ensure_ascii=False)}" for key, value in rows.items()]
+        lines = [f"{key} = {json.dumps(value, ensure_ascii=False)}" for key, value in entries.items()]
         return "\n".join((f"[clusters.{name}]", *lines, ""))
 
     def at(self, endpoints: tuple[str, ...]) -> DetectedEtcd:
-        """The same cluster, with other endpoints."""
+        """Return a copy with different endpoints."""
         return replace(self, endpoints=endpoints)
 
 
 def detect_etcd(api_server: Path = API_SERVER) -> DetectedEtcd | None:
     """
-    The cluster that etcdctl reaches from this shell, or otherwise that of this machine's API server. None: neither.
+    Return the cluster that etcdctl would use in this shell, else that of the local kube-apiserver, else None.
 
-    Raises InvalidConfiguration where a file can't be read or a password is missing.
+    Raises InvalidConfiguration if the manifest cannot be read, or if the ETCDCTL_* variables are incomplete.
     """
     return _from_etcdctl() or _from_api_server(api_server)
 
 
 def _from_etcdctl() -> DetectedEtcd | None:
-    given = {name: value for name, value in os.environ.items() if name.startswith("ETCDCTL_") and value}
-    if not given.keys() & {"ETCDCTL_ENDPOINTS", "ETCDCTL_DISCOVERY_SRV", *_VARIABLES.values()}:
+    variables = {name: value for name, value in os.environ.items() if name.startswith("ETCDCTL_") and value}
+    if not variables.keys() & {"ETCDCTL_ENDPOINTS", "ETCDCTL_DISCOVERY_SRV", *_ETCDCTL_VARIABLES.values()}:
         return None
-    files = {key: str(Path(given[name]).absolute()) for key, name in _VARIABLES.items() if name in given}
-    username, _, password = given.get("ETCDCTL_USER", "").partition(":")
-    if "ETCDCTL_PASSWORD" in given:
-        username, password = given.get("ETCDCTL_USER", ""), given["ETCDCTL_PASSWORD"]
+    files = {
+        key: str(Path(variables[name]).absolute()) for key, name in _ETCDCTL_VARIABLES.items() if name in variables
+    }
+    username, _, password = variables.get("ETCDCTL_USER", "").partition(":")
+    if "ETCDCTL_PASSWORD" in variables:
+        username, password = variables.get("ETCDCTL_USER", ""), variables["ETCDCTL_PASSWORD"]
     if username and not password:
-        raise InvalidConfiguration(f"ETCDCTL_USER is {username}, and there is no password: set ETCDCTL_PASSWORD, too")
-    domain = given.get("ETCDCTL_DISCOVERY_SRV", "")  # as for etcdctl, it counts before the endpoints
-    endpoints = _with_scheme(given.get("ETCDCTL_ENDPOINTS", "127.0.0.1:2379"), files)  # etcdctl's own default
+        raise InvalidConfiguration(f"ETCDCTL_USER is {username}, but no password is given; set ETCDCTL_PASSWORD")
+    domain = variables.get("ETCDCTL_DISCOVERY_SRV", "")  # overrides the endpoints, as in etcdctl
+    endpoints = _with_scheme(variables.get("ETCDCTL_ENDPOINTS", "127.0.0.1:2379"), files)  # etcdctl's own default
     if not endpoints:
-        raise InvalidConfiguration("ETCDCTL_ENDPOINTS names no endpoint")
+        raise InvalidConfiguration("ETCDCTL_ENDPOINTS contains no endpoints")
     if "ca" not in files and (files or endpoints[0].startswith("https:")):
-        raise InvalidConfiguration("ETCDCTL_CACERT is not set: name the CA that signed the members' certificates")
+        raise InvalidConfiguration("ETCDCTL_CACERT is not set; set it to the CA that signed the members' certificates")
     return DetectedEtcd("the ETCDCTL_* variables", () if domain else endpoints, files, username, password, domain)
 
 
@@ -84,15 +86,15 @@ def _from_api_server(manifest: Path) -> DetectedEtcd | None:
     except FileNotFoundError:
         return None
     except OSError as error:
-        raise InvalidConfiguration(f"{manifest} can't be read: {error.strerror}. Run it as root") from None
+        raise InvalidConfiguration(f"cannot read {manifest}: {error.strerror}; run the command as root") from None
     if "etcd-servers" not in flags:
         return None
-    files = {key: flags[flag] for key, flag in _FLAGS.items() if flag in flags}
+    files = {key: flags[flag] for key, flag in _API_SERVER_FLAGS.items() if flag in flags}
     return DetectedEtcd(str(manifest), _with_scheme(flags["etcd-servers"], files), files)
 
 
 def _with_scheme(endpoints: str, files: dict[str, str]) -> tuple[str, ...]:
-    """etcdctl takes endpoints without a scheme, and speaks TLS where it has a certificate."""
+    """Split a list of endpoints and add missing schemes as etcdctl does: https if certificate files are given."""
     scheme = "https" if files else "http"
-    found = (each.strip() for each in endpoints.split(","))
-    return tuple(each if "://" in each else f"{scheme}://{each}" for each in found if each)
+    addresses = (address.strip() for address in endpoints.split(","))
+    return tuple(address if "://" in address else f"{scheme}://{address}" for address in addresses if address)

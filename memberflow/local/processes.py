@@ -14,54 +14,54 @@ from pathlib import Path
 from threading import Lock, Thread
 from typing import Any
 
-_EPHEMERAL = Path("/proc/sys/net/ipv4/ip_local_port_range")
-# Below it are the well-known ports, of databases and the like.
-_LEAST_PORT = 15000
-_BLOCK = 50
+_EPHEMERAL_RANGE_FILE = Path("/proc/sys/net/ipv4/ip_local_port_range")
+# Lower ports are commonly used by databases and other services.
+_MIN_PORT = 15000
+_BLOCK_SIZE = 50
 
 
-def claimed_ports(begin: int) -> Iterator[int]:
+def claimed_ports(first_block: int) -> Iterator[int]:
     """
-    Yields ports outside the range that the kernel uses for outgoing connections, each port once.
+    Yield ports outside the kernel's ephemeral range, each at most once.
 
-    Inside that range, any process's next connection may take a port between our choice and its use. Outside it,
-    only another process that calls this function might. So each process claims blocks of ports, in order from block
-    `begin`. It claims a block for its lifetime by binding the UDP port of the block's first number, which only one
-    process can bind.
+    An ephemeral port could be taken by any outgoing connection between being chosen and being used. Outside that range,
+    the only competitors are other processes that call this function. Each process therefore claims whole blocks of
+    ports, starting at `first_block`. It holds a block for its lifetime by binding the block's first port over UDP,
+    which only one process can do.
     """
     low, high = 32768, 60999
     with suppress(OSError):
-        low, high = (int(end) for end in _EPHEMERAL.read_text().split())
-    ports = [*range(_LEAST_PORT, low), *range(high + 1, 65536)] or [*range(1024, 65536)]
-    blocks = [ports[first : first + _BLOCK] for first in range(0, len(ports), _BLOCK)]
-    begin %= len(blocks)
-    for block in blocks[begin:] + blocks[:begin]:
+        low, high = (int(end) for end in _EPHEMERAL_RANGE_FILE.read_text().split())
+    ports = [*range(_MIN_PORT, low), *range(high + 1, 65536)] or [*range(1024, 65536)]
+    blocks = [ports[first : first + _BLOCK_SIZE] for first in range(0, len(ports), _BLOCK_SIZE)]
+    first_block %= len(blocks)
+    for block in blocks[first_block:] + blocks[:first_block]:
         claim = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
         try:
             claim.bind(("127.0.0.1", block[0]))
         except OSError:
             claim.close()
             continue
-        claim.detach()  # closed by the end of the process
+        claim.detach()  # stays open until the process exits
         yield from block
 
 
-_untried = claimed_ports(secrets.randbelow(1 << 16))
-_choosing = Lock()
+_candidate_ports = claimed_ports(secrets.randbelow(1 << 16))
+_port_lock = Lock()
 
 
 def free_port() -> int:
-    """A loopback port on which no process listens now. It never returns a port twice, in any thread."""
-    with _choosing:
-        for port in _untried:
+    """Return a loopback port that is currently unused. Thread-safe, and never returns the same port twice."""
+    with _port_lock:
+        for port in _candidate_ports:
             with socket.socket() as probe, suppress(OSError):
                 probe.bind(("127.0.0.1", port))
                 return port
-    raise OSError("no free port is left")
+    raise OSError("no free port is available")
 
 
 def clean_environment() -> dict[str, str]:
-    """This process's environment without the settings of Temporal, memberflow and etcd."""
+    """Return this process's environment without the Temporal, memberflow and etcd variables."""
     return {k: v for k, v in os.environ.items() if not k.startswith(("TEMPORAL_", "MEMBERFLOW_", "ETCD_"))}
 
 
@@ -69,11 +69,11 @@ def start_python(
     *arguments: str, prefix: Sequence[str] = (), env: dict[str, str] | None = None, **options: Any
 ) -> subprocess.Popen[bytes]:
     """
-    Starts Python with these arguments, in a session of its own. Every process of this program starts by it.
+    Start Python with these arguments in a new session. All of memberflow's Python subprocesses are started this way.
 
-    The process finds the program where it lies, also in a self-contained file, and imports nothing from the current
-    folder.
-    `prefix`: a command that starts another one. `env`: the whole environment. None: this process's own.
+    The child imports memberflow from the same location as this process, even from a self-contained executable, and
+    imports nothing from the working directory. `prefix` is a wrapper command. `env` is the complete environment, and
+    defaults to this process's.
     """
     env = dict(os.environ if env is None else env)
     path = [str(Path(__file__).parents[2]), *filter(None, [env.get("PYTHONPATH")])]
@@ -82,7 +82,7 @@ def start_python(
 
 
 def end_with_parent() -> None:
-    """Kills this process and its children when its standard input ends, as it does when its parent is gone."""
+    """Kill this process group when stdin is closed, which happens when the parent process exits."""
 
     def wait() -> None:
         os.read(0, 1)
@@ -92,21 +92,21 @@ def end_with_parent() -> None:
 
 
 def ignore_interrupts() -> None:
-    """From now on, Ctrl-C stops nothing in this process: a second one must not break off the end of the children."""
+    """Ignore Ctrl-C from now on, so that a second one cannot interrupt the shutdown of child processes."""
     signal.signal(signal.SIGINT, signal.SIG_IGN)
 
 
 class Child:
-    """A process in its own session, so that Ctrl-C reaches this process first. Its output goes to a file."""
+    """A child process that logs to a file. It runs in its own session, so Ctrl-C reaches only the parent."""
 
     def __init__(self, command: Sequence[str], log: Path, env: dict[str, str] | None = None) -> None:
-        """`env`: the whole environment. None: this process's own."""
+        """Start `command`. `env` is the complete environment, and defaults to this process's."""
         self.log = log
-        with log.open("ab") as out:
+        with log.open("ab") as log_file:
             self._process = subprocess.Popen(
                 command,
                 stdin=subprocess.DEVNULL,
-                stdout=out,
+                stdout=log_file,
                 stderr=subprocess.STDOUT,
                 env=env,
                 start_new_session=True,
@@ -117,33 +117,34 @@ class Child:
         return self._process.pid
 
     def exit_code(self) -> int | None:
-        """The exit code. None while the process runs, and negative for the signal that ended it."""
+        """Return the exit code, which is the negated signal number if it was killed, or None while it is running."""
         return self._process.poll()
 
-    def send(self, sign: signal.Signals) -> None:
+    def send(self, signum: signal.Signals) -> None:
+        """Send a signal, unless the process has already exited."""
         if self.exit_code() is None:
-            self._process.send_signal(sign)
+            self._process.send_signal(signum)
 
     def wait(self, timeout: float) -> int:
-        """Waits for the exit code. Raises subprocess.TimeoutExpired."""
+        """Wait for the process to exit, and return its exit code. Raises subprocess.TimeoutExpired."""
         return self._process.wait(timeout)
 
     def kill(self) -> None:
-        """Kills the process, as a power cut would."""
+        """Kill the process with SIGKILL, which simulates a power failure."""
         self.send(signal.SIGKILL)
         self.wait(5)
 
     def end(self, patience: float = 5.0) -> None:
-        """Asks the process to end. Kills it when it does not end within `patience` seconds."""
+        """Send SIGTERM, and kill the process if it has not exited after `timeout` seconds."""
         self.send(signal.SIGCONT)
         self.send(signal.SIGTERM)
         try:
             with suppress(subprocess.TimeoutExpired):
                 self._process.wait(patience)
-        finally:  # also when a second Ctrl-C comes
+        finally:  # also on a second Ctrl-C
             self._process.kill()
             self._process.wait()
 
     def last_lines(self, count: int = 5) -> str:
-        """The last lines of its output, for the text of an error."""
+        """Return the last lines of the log, for use in an error message."""
         return "\n".join(self.log.read_text(errors="replace").splitlines()[-count:])

@@ -1,8 +1,8 @@
 """
-Runs Temporal's server in a network that other users can't reach, and the proxy that leads there.
+Runs the local Temporal dev server in a network that other users cannot reach, and proxies connections to it.
 
-The supervisor gives this process a network namespace of its own, where the system has them. A listener belongs to the
-namespace in which it was opened. So the supervisor opens the listeners, and hands them over.
+Where the system supports it, the supervisor starts this process in its own network namespace. A listening socket
+belongs to the namespace in which it was opened, so the supervisor opens the listeners and this process inherits them.
 """
 
 from __future__ import annotations
@@ -26,83 +26,106 @@ from urllib.parse import quote, urlsplit
 from memberflow.local.processes import clean_environment, end_with_parent, free_port
 from memberflow.local.temporal_server import (
     FAIRNESS,
-    begin_database,
+    LOG_PREFIX,
     database_in,
+    prepare_database,
     server_command,
     server_environment,
     temporal_cli,
 )
 
-# Temporal keeps an ended change for 90 days. By itself it keeps it for one.
-_KEEP = ("operator", "namespace", "update", "--namespace=default", "--retention=90d")
-_NO_HTTP = ("--dynamic-config-value", 'frontend.httpAllowedHosts=["none.invalid"]')
-_NO_NEWS = "--ui-disable-news-fetch"  # the site of the news would learn the secret name
-# Temporal's list with the changes alone. By itself it also has turns and questions.
-_CHANGES = "WorkflowType IN ('JoinMember', 'RemoveMember', 'ReplaceMember', 'ApplyMembers')"
-START_PAGE = f"/namespaces/default/workflows?query={quote(_CHANGES)}"
-# The end of the headers in HTTP/1. The preface of HTTP/2 has it, too.
-_HEAD = b"\r\n\r\n"
+# Retain closed workflows for 90 days instead of the default of one day.
+_SET_RETENTION = ("operator", "namespace", "update", "--namespace=default", "--retention=90d")
+_DISABLE_HTTP_API = ("--dynamic-config-value", 'frontend.httpAllowedHosts=["none.invalid"]')
+_DISABLE_NEWS = "--ui-disable-news-fetch"  # the news site would learn the UI's secret host name
+# The UI's start page shows only changes, and hides cluster locks and read-only workflows.
+_CHANGES_QUERY = "WorkflowType IN ('JoinMember', 'RemoveMember', 'ReplaceMember', 'ApplyMembers')"
+START_PAGE = f"/namespaces/default/workflows?query={quote(_CHANGES_QUERY)}"
+# Ends the headers in HTTP/1, and also occurs in the HTTP/2 preface.
+_END_OF_HEADERS = b"\r\n\r\n"
 _REDIRECT = f"HTTP/1.1 302 Found\r\nLocation: {START_PAGE}\r\nContent-Length: 0\r\nConnection: close\r\n\r\n".encode()
-_REFUSAL = (
-    b"HTTP/1.1 403 Forbidden\r\nConnection: close\r\n\r\nThis address is not complete. `memberflow up` shows it.\n"
+_FORBIDDEN = (
+    b"HTTP/1.1 403 Forbidden\r\nConnection: close\r\n\r\n"
+    b"This URL lacks the UI's secret host name. Run `memberflow up` to print the full URL.\n"
 )
 
 
 async def serve(options: dict[str, Any]) -> int:
-    """Runs until the server ends. Returns its exit code."""
-    folder, port, ui_port, ui_ip = Path(options["folder"]), free_port(), free_port(), "127.0.0.1"
+    """Run the server and the proxy until the server exits, and return its exit code."""
+    directory, port, ui_port, ui_ip = Path(options["directory"]), free_port(), free_port(), "127.0.0.1"
     if not options["isolated"] and sys.platform == "linux":
-        # Others can reach the UI itself, past its secret name. A web page would have to guess this address.
+        # Without a network namespace, the UI can be reached directly, bypassing the secret host name. A malicious web
+        # page would at least have to guess this address.
         ui_ip = f"127.{randbelow(256)}.{randbelow(256)}.{randbelow(254) + 1}"
-    unfinished = begin_database(folder)
-    command = server_command(port, ui_port, *database_in(folder), *FAIRNESS, *_NO_HTTP, _NO_NEWS, "--ui-ip", ui_ip)
-    server = await asyncio.create_subprocess_exec(*command, env=server_environment(folder), stdout=subprocess.PIPE)
+    marker = prepare_database(directory)
+    command = server_command(
+        port, ui_port, *database_in(directory), *FAIRNESS, *_DISABLE_HTTP_API, _DISABLE_NEWS, "--ui-ip", ui_ip
+    )
+    server = await asyncio.create_subprocess_exec(
+        *command, env=server_environment(directory), stdout=subprocess.PIPE, stderr=subprocess.PIPE
+    )
     asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, server.terminate)
     assert server.stdout
-    if await server.stdout.readline():  # its first line says that it answers
-        if unfinished.exists():
-            keep = [temporal_cli(), *_KEEP, "--address", f"127.0.0.1:{port}"]
-            await asyncio.to_thread(subprocess.run, keep, env=clean_environment(), check=True)
-            unfinished.unlink()
-            # Else the file may be back after a power cut, and the database would go.
-            directory = os.open(folder, os.O_RDONLY)
-            os.fsync(directory)
-            os.close(directory)
-        ui, *temporal = (socket.socket(fileno=each) for each in options["listeners"])
-        await _listen(ui, partial(_to_ui, (ui_ip, ui_port), urlsplit(options["ui"]).hostname))
-        for listener in temporal:
-            await _listen(listener, partial(_to_temporal, ("127.0.0.1", port)))
+    assert server.stderr
+    log_task = asyncio.create_task(_log_stream(server.stderr))
+    if await server.stdout.readline():  # the server prints its first line once it is ready
+        if marker.exists():
+            command = [temporal_cli(), *_SET_RETENTION, "--address", f"127.0.0.1:{port}"]
+            result = await asyncio.to_thread(subprocess.run, command, env=clean_environment(), stderr=subprocess.PIPE)
+            _log(result.stderr)
+            result.check_returncode()
+            marker.unlink()
+            # Otherwise the marker could reappear after a power failure, and the database would be deleted.
+            directory_fd = os.open(directory, os.O_RDONLY)
+            os.fsync(directory_fd)
+            os.close(directory_fd)
+        ui_listener, *temporal_listeners = (socket.socket(fileno=fd) for fd in options["listeners"])
+        await _listen(ui_listener, partial(_proxy_ui, (ui_ip, ui_port), urlsplit(options["ui"]).hostname))
+        for listener in temporal_listeners:
+            await _listen(listener, partial(_proxy_temporal, ("127.0.0.1", port)))
         await server.stdout.read()
+    await log_task
     return await server.wait()
 
 
-async def _listen(listener: socket.socket, admit: Callable[[StreamReader, StreamWriter], Awaitable[None]]) -> None:
+async def _log_stream(stream: StreamReader) -> None:
+    while output := await stream.read(65536):
+        _log(output)
+
+
+def _log(output: bytes) -> None:
+    """Append Temporal's output to the shared log, with a prefix that distinguishes it from the worker's."""
+    with suppress(OSError):  # a full disk must not stop the proxy
+        os.write(2, b"".join(LOG_PREFIX.encode() + line + b"\n" for line in output.splitlines()))
+
+
+async def _listen(listener: socket.socket, handler: Callable[[StreamReader, StreamWriter], Awaitable[None]]) -> None:
     async def serve(reader: StreamReader, client: StreamWriter) -> None:
         with suppress(OSError, EOFError, asyncio.LimitOverrunError):
-            await admit(reader, client)
+            await handler(reader, client)
         client.close()
 
     await asyncio.start_server(serve, sock=listener)
 
 
-async def _to_temporal(server: tuple[str, int], reader: StreamReader, client: StreamWriter) -> None:
-    """Forwards a connection to Temporal. The SDK uses this as a proxy, and sends CONNECT first. Others do not."""
-    head = await reader.readuntil(_HEAD)
+async def _proxy_temporal(server: tuple[str, int], reader: StreamReader, client: StreamWriter) -> None:
+    """Forward a connection to Temporal. The SDK treats this as a proxy and sends CONNECT first; others do not."""
+    head = await reader.readuntil(_END_OF_HEADERS)
     if head.startswith(b"CONNECT"):
         client.write(b"HTTP/1.1 200 OK\r\n\r\n")
         head = b""
     await _forward(head, reader, client, server)
 
 
-async def _to_ui(server: tuple[str, int], name: str, reader: StreamReader, client: StreamWriter) -> None:
+async def _proxy_ui(server: tuple[str, int], secret_host: str, reader: StreamReader, client: StreamWriter) -> None:
     """
-    Forwards a connection to the UI, if its first request has the UI's secret host name.
+    Forward a connection to the UI if its first request has the secret host name.
 
-    The first request is enough: a browser sends requests to another name over another connection.
+    Checking the first request is enough, because a browser uses a separate connection for each host name.
     """
-    head = await reader.readuntil(_HEAD)
-    if f"\r\nhost: {name}:".encode() not in head.lower():
-        client.write(_REFUSAL)
+    head = await reader.readuntil(_END_OF_HEADERS)
+    if f"\r\nhost: {secret_host}:".encode() not in head.lower():
+        client.write(_FORBIDDEN)
     elif head.startswith(b"GET / "):
         client.write(_REDIRECT)
     else:
@@ -110,11 +133,11 @@ async def _to_ui(server: tuple[str, int], name: str, reader: StreamReader, clien
 
 
 async def _forward(head: bytes, reader: StreamReader, client: StreamWriter, server: tuple[str, int]) -> None:
-    """Passes everything on, in both directions, until both sides have closed."""
-    answers, requests = await asyncio.open_connection(*server)
-    requests.write(head)
-    await asyncio.gather(_copy(reader, requests), _copy(answers, client))
-    requests.close()
+    """Send `head` to the server, then copy data in both directions until both sides have closed."""
+    server_reader, server_writer = await asyncio.open_connection(*server)
+    server_writer.write(head)
+    await asyncio.gather(_copy(reader, server_writer), _copy(server_reader, client))
+    server_writer.close()
 
 
 async def _copy(source: StreamReader, target: StreamWriter) -> None:

@@ -1,7 +1,7 @@
 """
-The supervisor behind `memberflow up`: it keeps Temporal and a worker running for one user.
+The supervisor behind `memberflow up`, which keeps the local Temporal dev server and a worker running for one user.
 
-A command waits for it. So it imports little, and starts the worker first, which takes longest.
+A command is waiting while it starts, so it imports little and launches the slowest process, the worker, first.
 """
 
 from __future__ import annotations
@@ -22,30 +22,30 @@ from pathlib import Path
 from typing import Any
 
 from memberflow.client.errors import DONE, FAILED, UNAVAILABLE, USAGE, CommandError
-from memberflow.local.background import AGAIN, READY, find
+from memberflow.local.background import READY, RETRY_HINT, find
 from memberflow.local.processes import clean_environment, start_python
-from memberflow.local.temporal_server import DAMAGED, set_aside, temporal_cli
+from memberflow.local.temporal_server import LOG_PREFIX, SQLITE_CORRUPTION_CODES, quarantine_database, temporal_cli
 from memberflow.settings import task_queue
 
-# Exit codes after which a new start would not help. A process that was killed starts again, and so does a worker that
-# has lost Temporal.
-_FINAL = {"worker": (FAILED, USAGE), "temporal": (FAILED,)}
-# Seconds before a new start, and between two questions whether a change is open.
-_PAUSE = 1.0
-_ASK = 60.0
-# Seconds that a process has to end after SIGTERM: a worker first ends the act that is under way.
-_GRACE = 40.0
-# Seconds in which all processes of an earlier supervisor have ended.
-_ENDING = 2 * _GRACE + 10
-_WORKER = """
+# Exit codes after which a restart would not help. A process that was killed is restarted, and so is a worker that lost
+# its connection to Temporal.
+_FATAL_EXIT_CODES = {"worker": (FAILED, USAGE), "temporal": (FAILED,)}
+# All times are in seconds.
+_RESTART_DELAY = 1.0
+_IDLE_CHECK_INTERVAL = 60.0
+# How long a process gets to exit after SIGTERM. The worker first completes any mutation in flight.
+_SHUTDOWN_TIMEOUT = 40.0
+# Long enough for all processes of a previous supervisor to exit.
+_LOCK_TIMEOUT = 2 * _SHUTDOWN_TIMEOUT + 10
+_WORKER_SCRIPT = """
 from memberflow.local.processes import end_with_parent
 end_with_parent()
 from worker import main
 main()
 """
-# Brings up the loopback interface, which is down in a new network namespace, and becomes another program. The numbers
+# Brings up the loopback interface, which is down in a new network namespace, and then execs its arguments. The numbers
 # are SIOCSIFFLAGS and IFF_UP.
-_WITH_LOOPBACK = """
+_ENABLE_LOOPBACK_SCRIPT = """
 import fcntl, os, socket, struct, sys
 fcntl.ioctl(socket.socket(), 0x8914, struct.pack("16sh14x", b"lo", 1))
 os.execvp(sys.argv[1], sys.argv[1:])
@@ -53,177 +53,207 @@ os.execvp(sys.argv[1], sys.argv[1:])
 
 
 class Supervisor:
-    """Temporal, a worker, and the clients: the commands that are connected."""
+    """Manages the Temporal and worker processes, and serves the commands that are connected as clients."""
 
-    def __init__(self, folder: Path, lock: int, options: dict[str, Any]) -> None:
-        """Opens the listeners. Raises CommandError with USAGE where one can't be opened."""
-        self.folder, self.log = folder, folder / "up.log"
-        #: The size of the log in bytes when each process was last started.
-        self.logged: dict[str, int] = {}
-        # Each process inherits the lock: no other supervisor begins before all of them have ended.
+    def __init__(self, directory: Path, lock: int, options: dict[str, Any]) -> None:
+        """Open the listeners. Raises CommandError (USAGE) if one cannot be opened."""
+        self.directory, self.log = directory, directory / "up.log"
+        #: For each process, the size of the log in bytes when it was last started.
+        self.log_offsets: dict[str, int] = {}
+        # Every child inherits the lock, so no other supervisor can start until all of them have exited.
         self.lock = lock
-        self.idle = options["idle"]
-        self.listener = _unix_listener(folder / "up.sock")
+        self.idle_timeout = options["idle"]
+        self.listener = _unix_listener(directory / "up.sock")
         ui = _port_listener(options["ui_port"] or 8233, or_any=not options["ui_port"])
-        # The listeners that lead to Temporal and its UI. That of the UI comes first.
-        self.proxied = [ui, _unix_listener(folder / "temporal.sock")]
+        # The listeners that the proxy inherits. It expects the UI's first, followed by Temporal's.
+        self.proxy_listeners = [ui, _unix_listener(directory / "temporal.sock")]
         if options["port"]:
-            self.proxied.append(_port_listener(options["port"]))
+            self.proxy_listeners.append(_port_listener(options["port"]))
         self.info = {
             **options,
             "pid": os.getpid(),
             "task_queue": task_queue(),
-            "address": f"unix:{folder / 'temporal.sock'}",
+            "address": f"unix:{directory / 'temporal.sock'}",
             "ui": f"http://{secrets.token_hex(10)}.localhost:{ui.getsockname()[1]}",
         }
         self.clients: set[asyncio.StreamWriter] = set()
         self.processes: dict[str, subprocess.Popen[bytes]] = {}
         self.stopped = asyncio.Event()
-        #: When a client came or went, on the monotonic clock.
-        self.used = time.monotonic()
+        #: The monotonic time at which a client last connected or disconnected.
+        self.last_activity = time.monotonic()
 
     async def run(self) -> CommandError:
-        """Returns why everything ends: a client asked for it, a process can't go on, or nothing needs it any more."""
+        """Run until a stop request, a fatal process error or the idle timeout. Shut down, and return the reason."""
         asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, self.stopped.set)
         self._start("worker")
-        self.network = _own_network()
-        self.info["isolated"] = bool(self.network)
+        self.netns_prefix = _netns_prefix()
+        self.info["isolated"] = bool(self.netns_prefix)
         self._start("temporal")
         server = await asyncio.start_unix_server(self._serve, sock=self.listener)
-        ends = (self._keep("worker"), self._keep("temporal"), self._until_stopped(), self._until_unused())
-        done, _ = await asyncio.wait([*map(asyncio.create_task, ends)], return_when=asyncio.FIRST_COMPLETED)
+        exit_conditions = (
+            self._supervise("worker"),
+            self._supervise("temporal"),
+            self._until_stopped(),
+            self._until_idle(),
+        )
+        done, _ = await asyncio.wait([*map(asyncio.create_task, exit_conditions)], return_when=asyncio.FIRST_COMPLETED)
         server.close()
         reason = done.pop().result()
         for client in self.clients:
             client.write(json.dumps([reason.code, reason.message, reason.hint]).encode())
-        for process in self.processes.values():  # the worker first: the act that is under way is reported
-            _end(process)
-        os.close(self.lock)  # before a client sees the end of its connection
+        for process in self.processes.values():  # the worker first, so that it can report a mutation in flight
+            _terminate(process)
+        os.close(self.lock)  # release the lock before clients see their connections close
         return reason
 
     async def _serve(self, reader: asyncio.StreamReader, client: asyncio.StreamWriter) -> None:
         self.clients.add(client)
-        self.used = time.monotonic()
+        self.last_activity = time.monotonic()
         client.write(json.dumps(self.info).encode() + b"\n")
         with suppress(ConnectionError):
-            while word := await reader.read(16):
-                self.idle = math.inf  # `keep`
-                if word == b"stop":
+            while request := await reader.read(16):
+                self.idle_timeout = math.inf  # both `keep` and `stop` disable the idle timeout
+                if request == b"stop":
                     self.stopped.set()
         self.clients.discard(client)
-        self.used = time.monotonic()
+        self.last_activity = time.monotonic()
         client.close()
 
     def _start(self, name: str) -> None:
-        """Starts a process. It ends with this one, since its standard input ends then."""
+        """Start the named process. It exits with the supervisor, because its stdin is closed then."""
         env = {**os.environ, "TEMPORAL_ADDRESS": self.info["address"]}
         if name == "worker":
-            arguments, prefix, files = ("-c", _WORKER), [], []
+            arguments, prefix, fds = ("-c", _WORKER_SCRIPT), [], []
             env["MEMBERFLOW_CLUSTERS"] = self.info["clusters_file"]
         else:
-            arguments, prefix = ("-m", "memberflow.local.proxy"), self.network
-            files = [each.fileno() for each in self.proxied]
-            # Not as an argument: every user of the machine can read those.
-            env["PROXY"] = json.dumps({**self.info, "folder": str(self.folder), "listeners": files})
-        self.logged[name] = self.log.stat().st_size
+            arguments, prefix = ("-m", "memberflow.local.proxy"), self.netns_prefix
+            fds = [listener.fileno() for listener in self.proxy_listeners]
+            # Passed in the environment, because command-line arguments are visible to every user of the machine.
+            env["PROXY"] = json.dumps({**self.info, "directory": str(self.directory), "listeners": fds})
+        self.log_offsets[name] = self.log.stat().st_size
         self.processes[name] = start_python(
-            *arguments, prefix=prefix, env=env, stdin=subprocess.PIPE, pass_fds=[self.lock, *files]
+            *arguments, prefix=prefix, env=env, stdin=subprocess.PIPE, pass_fds=[self.lock, *fds]
         )
 
-    async def _keep(self, name: str) -> CommandError:
-        """Starts the process again whenever it was killed. Returns why it can't go on."""
+    async def _supervise(self, name: str) -> CommandError:
+        """Restart the named process whenever it exits. After a fatal exit code, return its error instead."""
         while True:
             process = self.processes[name]
             code = await asyncio.to_thread(process.wait)
-            if code in _FINAL[name]:
-                return self._why_ended(name, code)
-            print(f"the {name} ended (exit code {code}), and starts again", flush=True)
-            await asyncio.sleep(_PAUSE)
-            _end(process)
+            if code in _FATAL_EXIT_CODES[name]:
+                return self._fatal_error(name, code)
+            print(f"{name} exited with code {code}; restarting", flush=True)
+            await asyncio.sleep(_RESTART_DELAY)
+            _terminate(process)
             self._start(name)
 
-    def _why_ended(self, name: str, code: int) -> CommandError:
-        """Why a process can't go on: its last error in the log, or otherwise the last line."""
-        text = self.log.read_bytes()[self.logged[name] :].decode(errors="replace").strip()
-        _, found, words = text.rpartition({"worker": "memberflow: ", "temporal": "Error: "}[name])
-        told, _, rest = (words if found else text.rpartition("\n")[2]).partition("\nNext: ")
-        message = told.partition("\n")[0]  # Temporal may have written a line meanwhile
-        hint = rest.partition("\n")[0] or f"read its log: {self.log}"
+    def _fatal_error(self, name: str, code: int) -> CommandError:
+        """Return the error for a fatal process exit, and quarantine Temporal's database if it is corrupt."""
+        log = self.log.read_bytes()[self.log_offsets[name] :].decode(errors="replace")
+        message, hint = _last_error(log, name)
+        hint = hint or f"check the log: {self.log}"
         if name == "worker":
             return CommandError(USAGE if code == USAGE else UNAVAILABLE, message, hint)
-        reason = message.rpartition(": ")[2]  # behind the names of the server's parts
-        if reason.endswith(DAMAGED):
-            kept = set_aside(self.folder)
-            return CommandError(UNAVAILABLE, f"Temporal's data was damaged: {reason}. It is set aside in {kept}", AGAIN)
-        return CommandError(UNAVAILABLE, f"Temporal can't start: {reason}", hint)
+        cause = message.rpartition(": ")[2]  # Go wraps the root cause in the names of the server's components
+        if cause.endswith(SQLITE_CORRUPTION_CODES):
+            quarantine = quarantine_database(self.directory)
+            message = f"the local Temporal database was corrupt and has been moved to {quarantine}: {cause}"
+            return CommandError(UNAVAILABLE, message, RETRY_HINT)
+        return CommandError(UNAVAILABLE, f"cannot start the local Temporal dev server: {cause}", hint)
 
     async def _until_stopped(self) -> CommandError:
         await self.stopped.wait()
-        return CommandError(DONE, "the Temporal and the worker of this machine were stopped", AGAIN)
+        return CommandError(DONE, "the local Temporal dev server and worker were stopped", RETRY_HINT)
 
-    async def _until_unused(self) -> CommandError:
+    async def _until_idle(self) -> CommandError:
         while True:
-            await asyncio.sleep(min(self.idle, _ASK))
-            used = self.used
-            if self.clients or time.monotonic() < used + self.idle or await asyncio.to_thread(self._has_open_changes):
+            await asyncio.sleep(min(self.idle_timeout, _IDLE_CHECK_INTERVAL))
+            last_activity = self.last_activity
+            if (
+                self.clients
+                or time.monotonic() < last_activity + self.idle_timeout
+                or await asyncio.to_thread(self._has_open_changes)
+            ):
                 continue
-            if self.used == used:  # no client came meanwhile
-                return CommandError(DONE, "the Temporal and the worker of this machine were not needed any more", AGAIN)
+            if self.last_activity == last_activity:  # no client connected in the meantime
+                message = "the local Temporal dev server and worker stopped after being idle"
+                return CommandError(DONE, message, RETRY_HINT)
 
     def _has_open_changes(self) -> bool:
-        """Whether a change is open, or was open lately. True as well when Temporal does not answer."""
-        lately = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(time.time() - self.idle))
-        query = f"WorkflowType != 'ClusterLock' AND (CloseTime IS NULL OR CloseTime > '{lately}')"
-        count = [temporal_cli(), "workflow", "count", "--query", query, "--address", self.info["address"]]
+        """Return whether a change is open or has closed recently. Also return True if Temporal does not respond."""
+        cutoff = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(time.time() - self.idle_timeout))
+        query = f"WorkflowType != 'ClusterLock' AND (CloseTime IS NULL OR CloseTime > '{cutoff}')"
+        command = [temporal_cli(), "workflow", "count", "--query", query, "--address", self.info["address"]]
         with suppress(subprocess.TimeoutExpired):
-            ran = subprocess.run(count, env=clean_environment(), capture_output=True, timeout=30, check=False)
-            return ran.stdout.strip() != b"Total: 0"
+            result = subprocess.run(command, env=clean_environment(), capture_output=True, timeout=30, check=False)
+            return result.stdout.strip() != b"Total: 0"
         return True
 
 
 def main() -> None:
-    """Runs until nothing needs it any more. Ends at once when another supervisor answers in this folder."""
-    folder, options = Path(sys.argv[1]), json.loads(sys.argv[2])
+    """Run the supervisor. Exit immediately if another one is already serving this state directory."""
+    directory, options = Path(sys.argv[1]), json.loads(sys.argv[2])
     os.umask(0o077)
     try:
-        lock = _lock(folder)
-        supervisor = Supervisor(folder, lock, options) if lock else None
+        lock = _acquire_lock(directory)
+        supervisor = Supervisor(directory, lock, options) if lock else None
     except CommandError as error:
         sys.exit(json.dumps([error.code, error.message, error.hint]))
     sys.stderr.buffer.write(READY)
     sys.stderr.flush()
     if supervisor:
-        _log_to(folder / "up.log")
+        _log_to(directory / "up.log")
         asyncio.run(supervisor.run())
 
 
-def _lock(folder: Path) -> int | None:
+def _last_error(log: str, name: str) -> tuple[str, str | None]:
     """
-    An open file with the lock of the folder. None when another supervisor has it, and answers.
+    Return the message and the hint of the named process's last error in the shared log.
 
-    The file has the name of the machine, since several may share a home. Raises CommandError where another one has it.
+    Both processes print "Error: <message>", and the worker may follow it with "Next: <hint>". Temporal's lines are
+    recognized by LOG_PREFIX. If the process printed no error, its last line is used as the message.
     """
-    path, here, began = folder / "up.lock", socket.gethostname(), time.monotonic()
+    all_lines = log.strip().splitlines() or [""]
+    is_temporal = name == "temporal"
+    lines = [line.removeprefix(LOG_PREFIX) for line in all_lines if line.startswith(LOG_PREFIX) == is_temporal]
+    hint = None
+    for line in reversed(lines):
+        if line.startswith("Next: "):
+            hint = line.removeprefix("Next: ")
+        elif line.startswith("Error: "):
+            return line.removeprefix("Error: "), hint
+    return (lines or all_lines)[-1], None  # if the proxy itself crashed, its traceback has no prefix
+
+
+def _acquire_lock(directory: Path) -> int | None:
+    """
+    Lock the state directory and return the lock's file descriptor, or None if a running supervisor holds the lock.
+
+    The lock file contains the host name, because several machines may share a home directory. Raises CommandError if
+    the lock stays held by another machine, or by processes that do not exit.
+    """
+    path, hostname, started_at = directory / "up.lock", socket.gethostname(), time.monotonic()
     lock = os.open(path, os.O_RDWR | os.O_CREAT, 0o600)
     while True:
         with suppress(BlockingIOError):
             fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
             os.ftruncate(lock, 0)
-            os.write(lock, here.encode())
+            os.write(lock, hostname.encode())
             os.fsync(lock)
             return lock
-        if find(folder):
-            return None  # this process ends, and the connection with it
+        if find(directory):
+            return None  # the connection closes when this process exits
         owner = path.read_text()
-        # The processes of an earlier supervisor here may be about to end. Elsewhere only the name may be a moment late.
-        if time.monotonic() > began + (_ENDING if owner == here else 1):
-            hint = "run the command there, or name a folder of this machine alone in XDG_STATE_HOME"
-            raise CommandError(UNAVAILABLE, f"{folder} is in use by memberflow on the machine {owner}", hint)
+        # On this machine, a previous supervisor may still be shutting down. If the file names another machine, wait
+        # only long enough for a new owner to write its name.
+        if time.monotonic() > started_at + (_LOCK_TIMEOUT if owner == hostname else 1):
+            hint = "run the command on that machine, or set XDG_STATE_HOME to a directory that is not shared"
+            raise CommandError(UNAVAILABLE, f"{directory} is in use by memberflow on {owner}", hint)
         time.sleep(0.05)
 
 
 def _log_to(path: Path) -> None:
-    """Sends the output of this process and of its children to a file. The log of the run before is kept beside it."""
+    """Redirect the output of this process and its children to `path`. The previous log is kept as `<path>.1`."""
     with suppress(FileNotFoundError):
         os.replace(path, f"{path}.1")
     log = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600)
@@ -232,46 +262,46 @@ def _log_to(path: Path) -> None:
 
 
 def _unix_listener(path: Path) -> socket.socket:
-    """Listens at a Unix socket. Raises CommandError with USAGE where it can't."""
-    path.unlink(missing_ok=True)  # of an earlier process: this one has the lock
+    """Listen on a Unix socket. Raises CommandError (USAGE) on failure."""
+    path.unlink(missing_ok=True)  # stale, since this process holds the lock
     listener = socket.socket(socket.AF_UNIX)
     try:
         listener.bind(str(path))
         path.chmod(0o600)
     except OSError as error:
-        hint = "name a folder with a shorter path in XDG_STATE_HOME"  # 107 bytes on Linux, 103 on macOS
-        raise CommandError(USAGE, f"no socket can be opened at {path}: {error}", hint) from error
+        hint = "set XDG_STATE_HOME to a shorter path"  # the limit is 107 bytes on Linux, 103 on macOS
+        raise CommandError(USAGE, f"cannot listen on {path}: {error}", hint) from error
     listener.listen()
     return listener
 
 
 def _port_listener(port: int, *, or_any: bool = False) -> socket.socket:
-    """Listens at a port of this machine. `or_any`: at another one where it is taken. Raises CommandError with USAGE."""
+    """Listen on a loopback port, or with `or_any` on a free one if it is taken. Raises CommandError (USAGE)."""
     try:
         listener = socket.create_server(("127.0.0.1", port))
     except OSError as error:
         if or_any:
             return _port_listener(0)
-        raise CommandError(USAGE, f"port {port} of this machine cannot be used: {error.strerror}") from error
+        raise CommandError(USAGE, f"cannot listen on port {port}: {error.strerror}") from error
     return listener
 
 
-def _own_network() -> list[str]:
-    """The words before a command that give it a network of its own. Empty where the system has none for this user."""
+def _netns_prefix() -> list[str]:
+    """Return the command prefix that creates a network namespace, or an empty list if that is not permitted."""
     for option in ("-n", "-Urn"):
-        words = ["unshare", option, sys.executable, "-ISc", _WITH_LOOPBACK]
+        prefix = ["unshare", option, sys.executable, "-ISc", _ENABLE_LOOPBACK_SCRIPT]
         with suppress(OSError):
-            if subprocess.run([*words, "true"], stderr=subprocess.DEVNULL, check=False).returncode == 0:
-                return words
+            if subprocess.run([*prefix, "true"], stderr=subprocess.DEVNULL, check=False).returncode == 0:
+                return prefix
     return []
 
 
-def _end(process: subprocess.Popen[bytes]) -> None:
+def _terminate(process: subprocess.Popen[bytes]) -> None:
     process.terminate()
     with suppress(subprocess.TimeoutExpired):
-        process.wait(_GRACE)
+        process.wait(_SHUTDOWN_TIMEOUT)
     with suppress(OSError):
-        os.killpg(process.pid, signal.SIGKILL)  # its own children
+        os.killpg(process.pid, signal.SIGKILL)  # also kill its children
 
 
 if __name__ == "__main__":

@@ -1,1 +1,1 @@
-"""Knowledge of etcd membership: models, judgements, errors. Pure: no clock, no I/O."""
+"""The etcd membership domain: data model, safety rules and errors. This package reads no clock and performs no I/O."""

@@ -1,4 +1,4 @@
-"""Earlier changes of a cluster, and the checks that follow from them."""
+"""The check that a cluster name still refers to the same etcd cluster as in earlier changes."""
 
 from __future__ import annotations
 
@@ -8,10 +8,10 @@ from memberflow.membership.model import ClusterStatus
 from memberflow.membership.verdicts import Refuse
 
 
-def check_identity(status: ClusterStatus, known: str) -> tuple[Check, ...]:
-    """Refuses another cluster than in earlier changes. `known`: its ID then, empty where there were none."""
-    if known in ("", status.cluster_id):
+def check_identity(status: ClusterStatus, previous_id: str) -> tuple[Check, ...]:
+    """Refuse a cluster whose ID differs from `previous_id`, which is empty if there were no earlier changes."""
+    if previous_id in ("", status.cluster_id):
         return ()
-    evidence = f"the cluster had the ID {known} in earlier changes, and now answers as {status.cluster_id}"
-    hint = f'if it was rebuilt, write cluster_id = "{status.cluster_id}" in its table of the clusters file'
-    return (Check("cluster", Refuse(evidence, hint, Failure.WRONG_CLUSTER)),)
+    message = f"the cluster reports the ID {status.cluster_id}, but had the ID {previous_id} in earlier changes"
+    hint = f'if the cluster was rebuilt, set cluster_id = "{status.cluster_id}" for it in the clusters file'
+    return (Check("cluster", Refuse(message, hint, Failure.WRONG_CLUSTER)),)

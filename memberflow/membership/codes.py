@@ -87,6 +87,8 @@ class Code(StrEnum):
     CLIENT_URL_UNUSABLE = "ClientURLUnusable"
     #: Promoting the learner now would lower the failure tolerance.
     PROMOTION_UNSAFE = "PromotionUnsafe"
+    #: A rollback cannot tell whether the member is still a learner, because etcd lists it as a voter (etcd#21694).
+    MEMBER_ROLE_UNKNOWN = "MemberRoleUnknown"
 
     # ---- The progress of a change ----
 
@@ -114,6 +116,8 @@ class Code(StrEnum):
     AWAITING_CONFIRMATION = "AwaitingConfirmation"
     #: No worker has picked up the next task.
     AWAITING_WORKER = "AwaitingWorker"
+    #: The caller is not permitted to list the workers that poll the task queue.
+    WORKERS_UNKNOWN = "WorkersUnknown"
     #: Temporal's visibility store is unavailable or lagging.
     VISIBILITY_UNAVAILABLE = "VisibilityUnavailable"
 

@@ -1,4 +1,8 @@
-"""The state of the files with which a worker reaches a cluster. No report has any part of a key or a password."""
+"""
+Reports on the certificate, key and password files that a worker uses to connect to a cluster.
+
+A report never contains any part of a key or a password.
+"""
 
 from __future__ import annotations
 
@@ -6,50 +10,79 @@ import stat
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-# An operator is warned from this many days before a certificate expires.
+from memberflow.membership.codes import Code
+from memberflow.membership.reason import Reason
+
+#: Warn when a certificate expires within this many days.
 WARN_DAYS = 30.0
 
 
 @dataclass(frozen=True)
 class FileReport:
-    """The state of one file that a cluster's entry names."""
+    """The result of checking one credential file."""
 
-    #: Its key in the clusters file: `ca`, `cert`, `key` or `password_file`.
+    #: The key that names the file in the clusters file: `ca`, `cert`, `key` or `password_file`.
     key: str
     path: Path
-    #: Days until its certificate expires. Negative after that. None for keys and passwords.
+    #: Days until the certificate expires; negative once it has expired. None for keys and passwords.
     days_left: float | None = None
-    #: Why no connection can be made with this file. Empty: it can be used.
+    #: Why the file cannot be used to connect. Empty if it is usable.
     problem: str = ""
-    #: Things that work today and should be changed.
-    warnings: tuple[str, ...] = ()
+    #: Issues that do not prevent a connection but should be fixed.
+    warnings: tuple[Reason, ...] = ()
 
-    def warned(self, *warnings: str) -> FileReport:
-        return replace(self, warnings=(*self.warnings, *filter(None, warnings)))
+    def warned(self, *messages: str | Reason | None, code: Code = Code.CREDENTIALS_PROBLEM) -> FileReport:
+        """
+        Return a copy of this report with additional warnings.
+
+        A string becomes a warning with `code`, while a `Reason` keeps its own code. Empty strings and None are dropped.
+        """
+        added = (Reason(m, code=code) if isinstance(m, str) else m for m in messages if m)
+        return replace(self, warnings=(*self.warnings, *added))
+
+    @property
+    def findings(self) -> tuple[Reason, ...]:
+        """The problem, if there is one, followed by the warnings."""
+        if not self.problem:
+            return self.warnings
+        has_expired = self.days_left is not None and self.days_left <= 0
+        code = Code.CERTIFICATE_EXPIRING if has_expired else Code.CREDENTIALS_PROBLEM
+        return (Reason(self.problem, code=code), *self.warnings)
 
 
 @dataclass(frozen=True)
 class Credentials:
-    """The state of all files of one cluster."""
+    """The result of checking all credentials of one cluster."""
 
     files: tuple[FileReport, ...] = ()
-    #: Risks in the cluster's entry itself.
-    risks: tuple[str, ...] = ()
+    #: Security risks in the cluster's configuration, as opposed to one of its files.
+    risks: tuple[Reason, ...] = ()
 
     @property
     def days_left(self) -> float | None:
-        """Days until the first certificate expires. Negative after that. None where no certificate can be read."""
+        """Days until the first certificate expires; negative once it has. None if no certificate is readable."""
         return min((file.days_left for file in self.files if file.days_left is not None), default=None)
 
     @property
-    def warnings(self) -> tuple[str, ...]:
-        """Everything that an operator should change, each with the key in the clusters file and the path."""
-        told = [f"{file.key} {file.path}: {text}" for file in self.files for text in (file.problem, *file.warnings)]
-        return (*(text for text in told if not text.endswith(": ")), *self.risks)
+    def warnings(self) -> tuple[Reason, ...]:
+        """Everything that an operator should fix. A message about a file starts with its configuration key and path."""
+        file_warnings = (
+            replace(finding, message=f"{file.key} {file.path}: {finding.message}")
+            for file in self.files
+            for finding in file.findings
+        )
+        return (*file_warnings, *self.risks)
 
 
-def open_to_others(path: Path, mode: int) -> str:
-    """A warning for a secret file that users outside its owner and group may read, or that others may change."""
-    bits = stat.S_IMODE(mode)
-    may = [word for mask, word in ((stat.S_IROTH, "read"), (stat.S_IWOTH | stat.S_IWGRP, "change")) if bits & mask]
-    return f"other users may {' and '.join(may)} it (mode {bits:04o}): chmod 600 {path}" if may else ""
+def open_to_others(path: Path, mode: int) -> Reason | None:
+    """Return a warning if a secret file is world-readable, or writable by anyone but its owner. Otherwise None."""
+    permissions = stat.S_IMODE(mode)
+    masks = {"readable": stat.S_IROTH, "writable": stat.S_IWOTH | stat.S_IWGRP}
+    exposure = " and ".join(adjective for adjective, mask in masks.items() if permissions & mask)
+    if not exposure:
+        return None
+    return Reason(
+        f"the file is {exposure} by other users (mode {permissions:04o})",
+        f"restrict its permissions with `chmod 600 {path}`",
+        Code.CREDENTIALS_PROBLEM,
+    )

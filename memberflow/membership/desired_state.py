@@ -1,280 +1,308 @@
 """
-ApplyActivities state: the changes that turn a cluster's members into those of a list, in their order.
+Planning for `apply`: the ordered changes that turn a cluster's current members into the desired ones.
 
-It is computed anew before each change, because others may change the cluster meanwhile.
+The plan is recomputed before each change, because other clients may modify the cluster in the meantime.
 """
 
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass
+from enum import IntEnum
 from typing import Literal, Protocol
 
 from memberflow.membership.checks import Check
+from memberflow.membership.codes import Code
 from memberflow.membership.failures import Failure
 from memberflow.membership.model import ClusterStatus, Member
 from memberflow.membership.policy import Policy
 from memberflow.membership.preflight import is_down
-from memberflow.membership.verdicts import Pass, Refuse, Warn, foreign_learners
+from memberflow.membership.verdicts import Pass, Refuse, Warn, foreign_learners, format_voter_count
 
 
 @dataclass(frozen=True)
 class PlannedChange:
-    """One change on the way to the list."""
+    """One join, replacement or removal in a plan."""
 
     operation: Literal["join", "replace", "remove"]
-    #: The member that names the change: the name of the new member, or the hex ID of a member that only leaves.
+    #: The member that identifies the change: the new member's name or, for a removal, the old member's hex ID.
     member: str
-    #: The hex ID of the member that leaves. Empty for a join.
+    #: The old member's hex ID. Empty for a join.
     old: str
-    #: The change and the reason for it, for a person.
+    #: A description for display, such as "Add etcd-4".
     what: str
+    #: Why the change is needed, or why it has this position in the plan. Empty if that needs no explanation.
     why: str = ""
 
 
 @dataclass(frozen=True)
 class ChangePlan:
-    """The way from the members as they are to those of the list."""
+    """The changes that lead from the current members to the desired ones."""
 
-    #: The changes that are left, in their order. Empty when the members are as listed.
+    #: The remaining changes, in execution order. Empty if the cluster is in the desired state or the plan is refused.
     steps: tuple[PlannedChange, ...]
-    #: A refusal among them means that the list cannot be reached.
+    #: A refusal among these means that the desired state cannot be reached.
     checks: tuple[Check, ...]
 
 
 def compare(
     status: ClusterStatus,
-    wanted: Sequence[MemberSpec],
+    desired: Sequence[MemberSpec],
     policy: Policy,
     *,
     prune: bool,
 ) -> ChangePlan:
-    """The changes that are left, the first one first. `prune`: members that are not in the list leave."""
-    compared = MemberDiff(status, wanted, policy)
-    checks = (_summary(compared, prune=prune), *_other_names(compared))
-    moves = in_order(status, find_moves(compared)) if prune else [Move(new, None) for new in compared.new]
-    learners = [member for member in compared.others if member.is_learner and prune]
-    leaving = [*(move.old for move in moves if move.old), *learners]
+    """Plan the changes that remain. Members that are not in `desired` are removed only if `prune` is set."""
+    diff = MemberDiff(status, desired, policy)
+    checks = (_summarize(diff, prune=prune), *_check_name_mismatches(diff))
+    if prune:
+        transitions = _sort_transitions(status, _pair_members(diff))
+    else:
+        transitions = [_Transition(spec, None) for spec in diff.missing]
+    pruned_learners = [member for member in diff.unlisted if member.is_learner and prune]
+    old_members = [*(transition.old for transition in transitions if transition.old), *pruned_learners]
     if (
-        refused := _several(compared)
-        or _twice(compared)
-        or _taken(compared, leaving)
-        or _few_voters(compared, moves, policy)
-        or _lives_elsewhere(compared, moves)
+        failed_check := _check_spec_matches_several_members(diff)
+        or _check_member_listed_twice(diff)
+        or _check_name_conflicts(diff, old_members)
+        or _check_min_voters(diff, transitions, policy)
+        or _check_address_changes(diff, transitions)
     ):
-        return ChangePlan((), (*checks, refused))
+        return ChangePlan((), (*checks, failed_check))
     steps = [
-        *(_join(each, "it is a learner of the list") for each in compared.unfinished),
-        *(_remove(member, "a learner that is not in the list takes the learner slot") for member in learners),
-        *(_step(status, move) for move in moves),
+        *(_plan_join(spec, "its join was started but not finished") for spec in diff.partially_joined),
+        *(
+            _plan_removal(member, "it is an unlisted learner and occupies the learner slot")
+            for member in pruned_learners
+        ),
+        *(_plan_transition(status, transition) for transition in transitions),
     ]
     return ChangePlan(tuple(steps), checks)
 
 
-# ---- steps ----
+# ---- Planned changes ----
 
 
-def _step(status: ClusterStatus, move: Move) -> PlannedChange:
-    if move.new is None:
-        assert move.old
-        return _remove(move.old, _why_now(status, move.old))
-    if move.old is None:
-        return _join(move.new)
-    what = f"{move.new.name} replaces {move.old.label}"
-    return PlannedChange("replace", move.new.name, move.old.id, what, _why_now(status, move.old))
+def _plan_transition(status: ClusterStatus, transition: _Transition) -> PlannedChange:
+    new, old = transition.new, transition.old
+    if new is None:
+        assert old
+        return _plan_removal(old, _explain_position(status, old))
+    if old is None:
+        return _plan_join(new)
+    description = f"Replace {old.label} with {new.name}"
+    return PlannedChange("replace", new.name, old.id, description, _explain_position(status, old))
 
 
-def _join(new: MemberSpec, why: str = "") -> PlannedChange:
-    return PlannedChange("join", new.name, "", f"{new.name} joins", why)
+def _plan_join(spec: MemberSpec, reason: str = "") -> PlannedChange:
+    return PlannedChange("join", spec.name, "", f"Add {spec.name}", reason)
 
 
-def _remove(member: Member, why: str) -> PlannedChange:
-    return PlannedChange("remove", member.id, member.id, f"{member.label} leaves", why)
+def _plan_removal(member: Member, reason: str) -> PlannedChange:
+    return PlannedChange("remove", member.id, member.id, f"Remove {member.label}", reason)
 
 
-def _why_now(status: ClusterStatus, old: Member) -> str:
-    if is_down(status, old):
-        return "it is down"
-    if old.id in status.corrupt:
-        return "its data is corrupt"
-    return "the leader goes last" if old.id == status.leader else ""
+def _explain_position(status: ClusterStatus, old_member: Member) -> str:
+    """Explain why the old member is removed first or last. Return an empty string if it is neither."""
+    if is_down(status, old_member):
+        return "the old member is down"
+    if old_member.id in status.corrupt:
+        return "the old member's data is corrupt"
+    return "the leader is removed last" if old_member.id == status.leader else ""
 
 
-# ---- checks ----
+# ---- Checks ----
 
 
-def _summary(compared: MemberDiff, *, prune: bool) -> Check:
-    missing = [each.name for each in (*compared.unfinished, *compared.new)]
-    told = f"{len(compared.kept)} of {len(compared.wanted)} members are as listed"
-    if missing:
-        told += f"; not yet: {', '.join(missing)}"
-    if not compared.others:
-        return Check("list", Pass(told))
-    others = ", ".join(member.label for member in compared.others)
-    told += f"; not in the list, and {'to leave' if prune else 'left alone'}: {others}"
-    return Check("list", Pass(told, "" if prune else "with --prune they leave"))
+def _summarize(diff: MemberDiff, *, prune: bool) -> Check:
+    summary = f"{len(diff.present)}/{len(diff.desired)} listed members are in the cluster"
+    if to_add := [spec.name for spec in (*diff.partially_joined, *diff.missing)]:
+        summary += f"; {', '.join(to_add)} will be added"
+    if not diff.unlisted:
+        return Check("list", Pass(summary))
+    unlisted = ", ".join(member.label for member in diff.unlisted)
+    verb = "is" if len(diff.unlisted) == 1 else "are"
+    summary += f"; {unlisted} {verb} not listed and will be {'removed' if prune else 'kept'}"
+    return Check("list", Pass(summary, "" if prune else "use --prune to remove unlisted members"))
 
 
-def _other_names(compared: MemberDiff) -> Iterable[Check]:
-    """Warns of members with another name than in the list. A name is only a label that a member published."""
-    for each, member in compared.kept:
-        if member.name not in ("", each.name):
-            evidence = f"{each.name} is in the cluster as {member.label}"
-            hint = f"if the machine was installed anew, `memberflow replace` {member.id} by {each.name}"
-            yield Check("name", Warn(evidence, hint))
+def _check_name_mismatches(diff: MemberDiff) -> Iterable[Check]:
+    """Warn about members whose name differs from the listed one. A name is only a label that a member publishes."""
+    for spec, member in diff.present:
+        if member.name not in ("", spec.name):
+            message = f"{spec.name} is in the cluster under a different name, as {member.label}"
+            hint = f"if the machine was reinstalled, use `memberflow replace` to replace {member.id} with {spec.name}"
+            yield Check("name", Warn(message, hint, code=Code.NAME_MISMATCH))
 
 
-def _taken(compared: MemberDiff, leaving: Collection[Member]) -> Check | None:
-    """Refuses a new member with the name of a member that stays."""
-    for new in compared.new:
-        if owner := next((m for m in namesakes(new, compared.status.members) if m not in leaving), None):
-            evidence = f"the name {new.name} belongs to member {owner.label} at {', '.join(owner.peer_urls)}"
+def _check_name_conflicts(diff: MemberDiff, old_members: Collection[Member]) -> Check | None:
+    """Refuse a new member that has the name of a member that stays in the cluster."""
+    for spec in diff.missing:
+        if owner := next((m for m in _members_named(spec.name, diff.status.members) if m not in old_members), None):
+            message = (
+                f"the name {spec.name} is already used by {owner.label} at {', '.join(owner.peer_urls)}, which is not "
+                "being removed"
+            )
             hint = "correct the list"
-            if owner in compared.others:
-                hint += ". If the machine is a new one, stop etcd on the old one, and use --prune"
-            return Check("list", Refuse(f"{evidence}, which stays", hint, Failure.NAME_CONFLICT))
+            if owner in diff.unlisted:
+                hint += " or, if this is a new machine, stop etcd on the old one and use --prune"
+            return Check("list", Refuse(message, hint, Failure.NAME_CONFLICT))
     return None
 
 
-def _lives_elsewhere(compared: MemberDiff, moves: list[Move]) -> Check | None:
-    """Refuses a new address for a member that lives at its old one: it may be a new machine, or a typing error."""
-    for new, old in ((move.new, move.old) for move in moves):
-        if new and old and new.name == old.name and not is_down(compared.status, old):
-            listed, real = ", ".join(new.peer_urls), ", ".join(old.peer_urls)
-            operation = "may live" if old.id in compared.status.unknown_voters else "lives"
-            evidence = f"{new.name} is listed at {listed}, and member {old.label} {operation} at {real}"
-            hint = f"correct the address in the list. If {listed} is a new machine, stop etcd on the old one first"
-            return Check("list", Refuse(evidence, hint, Failure.NAME_CONFLICT))
+def _check_address_changes(diff: MemberDiff, transitions: list[_Transition]) -> Check | None:
+    """Refuse a new address for a member that is still running at its old one. It could be a new machine or a typo."""
+    for transition in transitions:
+        new, old = transition.new, transition.old
+        if new and old and new.name == old.name and not is_down(diff.status, old):
+            listed_urls, current_urls = ", ".join(new.peer_urls), ", ".join(old.peer_urls)
+            state = "may still be running" if old.id in diff.status.unknown_voters else "is still running"
+            message = f"{new.name} is listed at {listed_urls}, but {old.label} {state} at {current_urls}"
+            hint = f"correct the address in the list or, if {listed_urls} is a new machine, stop etcd on the old one"
+            return Check("list", Refuse(message, hint, Failure.NAME_CONFLICT))
     return None
 
 
-def _several(compared: MemberDiff) -> Check | None:
-    """Refuses one member of the list with the peer URLs of several members."""
-    for each in compared.wanted:
-        if len(members := compared.status.with_peer_urls(each.peer_urls)) > 1:
-            evidence = f"{each.name} is at the peer URLs of {' and '.join(m.label for m in members)}"
-            hint = "write the peer URLs of one member, as etcd has them"
-            return Check("list", Refuse(evidence, hint, Failure.PEER_URL_CONFLICT))
+def _check_spec_matches_several_members(diff: MemberDiff) -> Check | None:
+    """Refuse a list entry whose peer URLs belong to more than one member."""
+    for spec in diff.desired:
+        if len(members := diff.status.with_peer_urls(spec.peer_urls)) > 1:
+            message = f"the peer URLs of {spec.name} belong to {' and '.join(m.label for m in members)}"
+            hint = "give each entry the peer URLs of a single member, exactly as etcd lists them"
+            return Check("list", Refuse(message, hint, Failure.PEER_URL_CONFLICT))
     return None
 
 
-def _twice(compared: MemberDiff) -> Check | None:
-    """Refuses two members of the list with the peer URLs of one member."""
-    for number, (first, member) in enumerate(compared.found):
-        second = next((each for each, other in compared.found[number + 1 :] if member and other == member), None)
-        if member and second:
-            evidence = f"{first.name} and {second.name} are both at the peer URLs of member {member.label}"
-            return Check("list", Refuse(evidence, "list that member once", Failure.PEER_URL_CONFLICT))
+def _check_member_listed_twice(diff: MemberDiff) -> Check | None:
+    """Refuse two list entries whose peer URLs belong to the same member."""
+    for index, (spec, member) in enumerate(diff.matches):
+        duplicate = next((other for other, match in diff.matches[index + 1 :] if match == member), None)
+        if member and duplicate:
+            message = f"the peer URLs of both {spec.name} and {duplicate.name} belong to {member.label}"
+            return Check("list", Refuse(message, "list that member only once", Failure.PEER_URL_CONFLICT))
     return None
 
 
-def _few_voters(compared: MemberDiff, moves: list[Move], policy: Policy) -> Check | None:
-    """Refuses a list that would end with too few voters. Otherwise only its last removal would be refused."""
-    final = len(compared.wanted) - sum(member.is_learner for _, member in compared.kept)
-    if final >= policy.min_voters or all(move.new for move in moves):
+def _check_min_voters(diff: MemberDiff, transitions: list[_Transition], policy: Policy) -> Check | None:
+    """Refuse up front a plan that ends with too few voters. Otherwise it would fail only at its last removal."""
+    remaining = len(diff.desired) - sum(member.is_learner for _, member in diff.present)
+    if remaining >= policy.min_voters or all(transition.new for transition in transitions):
         return None
-    voters = len(compared.status.voters)
-    evidence = f"{voters} voters would become {final}, and min_voters is {policy.min_voters}"
-    hint = "list more members. To have fewer, remove them one by one with `memberflow remove --force`"
-    return Check("list", Refuse(evidence, hint, Failure.TOO_FEW_VOTERS))
+    message = (
+        f"{format_voter_count(remaining)} would remain (currently {len(diff.status.voters)}), and min_voters is "
+        f"{policy.min_voters}"
+    )
+    hint = "list more members, or shrink the cluster one member at a time with `memberflow remove --force`"
+    return Check("list", Refuse(message, hint, Failure.TOO_FEW_VOTERS))
 
 
-# ---- who comes, who goes, and in which order ----
+# ---- Matching, pairing and ordering members ----
 
 
 class MemberSpec(Protocol):
-    """A member of the list."""
+    """An entry in the list of desired members."""
 
     @property
     def name(self) -> str:
-        """Its name."""
+        """The member's name."""
 
     @property
     def peer_urls(self) -> tuple[str, ...]:
-        """Its peer URLs."""
+        """The member's peer URLs."""
 
 
 @dataclass(frozen=True)
-class Move:
-    """A member of the list that comes, a voter that goes, or both in one change."""
+class _Transition:
+    """A member to add, a voter to remove, or both as one replacement."""
 
     new: MemberSpec | None
     old: Member | None
 
 
+class _Priority(IntEnum):
+    """When a transition runs, depending on its old member. Lower values run first."""
+
+    UNHEALTHY = 0
+    JOIN_ONLY = 1
+    FOLLOWER = 2
+    LEADER = 3
+
+
 class MemberDiff:
-    """The members of a cluster beside those of the list. A member is known by its peer URLs, and not by its name."""
+    """The difference between the current and the desired members. Members are matched by peer URL, not by name."""
 
-    def __init__(self, status: ClusterStatus, wanted: Sequence[MemberSpec], policy: Policy) -> None:
+    def __init__(self, status: ClusterStatus, desired: Sequence[MemberSpec], policy: Policy) -> None:
         self.status = status
-        self.wanted = wanted
+        self.desired = desired
         self.policy = policy
-        self.found = [(each, next(iter(status.with_peer_urls(each.peer_urls)), None)) for each in wanted]
-        unknown = foreign_learners(status.members, policy)
-        self.kept = [(each, member) for each, member in self.found if member and member not in unknown]
-        #: Members of the list that are learners, or voters that never started. Their joins are not finished.
-        begun = (*unknown, *(m for m in status.voters if not m.name))
-        self.unfinished = [each for each, member in self.found if member in begun]
-        self.new = [each for each, member in self.found if member is None]
-        listed = [member for _, member in self.found]
-        #: Learners that the policy knows stay as they are, whether they are listed or not.
-        self.others = [m for m in (*status.voters, *unknown) if m not in listed]
+        #: Each desired member, paired with the current member at its peer URLs or with None.
+        self.matches = [(spec, next(iter(status.with_peer_urls(spec.peer_urls)), None)) for spec in desired]
+        learners = foreign_learners(status.members, policy)
+        #: Desired members that are in the cluster as voters, or as learners in the policy's `known_learners`.
+        self.present = [(spec, member) for spec, member in self.matches if member and member not in learners]
+        joining = (*learners, *(m for m in status.voters if not m.name))
+        #: Desired members that are still learners, or that were added as voters and have never started.
+        self.partially_joined = [spec for spec, member in self.matches if member in joining]
+        #: Desired members that are not in the cluster.
+        self.missing = [spec for spec, member in self.matches if member is None]
+        listed = [member for _, member in self.matches]
+        #: Current members that are not desired. Learners in `known_learners` are left alone, whether listed or not.
+        self.unlisted = [m for m in (*status.voters, *learners) if m not in listed]
 
 
-def find_moves(compared: MemberDiff) -> list[Move]:
-    """New members take the places of voters that leave. The rest of them only join, or only leave."""
-    status = compared.status
-    leaving = _leader_last(status, [m for m in compared.others if not m.is_learner])
-    # Older versions of etcd add no member while another one is down. So all of them but one only leave.
-    down = [m for m in leaving if is_down(status, m)]
-    dead = down[: max(0, min(len(down) - 1, len(status.voters) - compared.policy.min_voters))]
-    leaving = [m for m in leaving if m not in dead]
-    places: dict[str, Member] = {}
-    for new in compared.new:
-        if owners := namesakes(new, leaving):
-            places[new.name] = owners[0]
-            leaving.remove(owners[0])
-    for new in compared.new:
-        if new.name not in places and leaving:
-            places[new.name] = leaving.pop(0)
+def _pair_members(diff: MemberDiff) -> list[_Transition]:
+    """Pair missing members with unlisted voters as replacements. The rest become plain joins or removals."""
+    status = diff.status
+    old_voters = sorted((m for m in diff.unlisted if not m.is_learner), key=lambda m: _priority(status, m))
+    # Older etcd versions do not add a member while a voter is down. So all down voters but one are removed without a
+    # replacement, as far as min_voters allows.
+    down_voters = [m for m in old_voters if is_down(status, m)]
+    remove_only = down_voters[: max(0, min(len(down_voters) - 1, len(status.voters) - diff.policy.min_voters))]
+    old_voters = [m for m in old_voters if m not in remove_only]
+    old_by_new_name: dict[str, Member] = {}
+    for spec in diff.missing:
+        if same_name := _members_named(spec.name, old_voters):
+            old_by_new_name[spec.name] = same_name[0]
+            old_voters.remove(same_name[0])
+    for spec in diff.missing:
+        if spec.name not in old_by_new_name and old_voters:
+            old_by_new_name[spec.name] = old_voters.pop(0)
     return [
-        *(Move(new, places.get(new.name)) for new in compared.new),
-        *(Move(None, old) for old in (*dead, *leaving)),
+        *(_Transition(spec, old_by_new_name.get(spec.name)) for spec in diff.missing),
+        *(_Transition(None, old) for old in (*remove_only, *old_voters)),
     ]
 
 
-def _leader_last(status: ClusterStatus, voters: Iterable[Member]) -> list[Member]:
-    return sorted(voters, key=lambda m: _rank(status, m))
+def _members_named(name: str, members: Iterable[Member]) -> list[Member]:
+    """Return the members with this name, excluding zombie members."""
+    return [m for m in members if m.name == name and not m.is_zombie]
 
 
-def namesakes(new: MemberSpec, members: Iterable[Member]) -> list[Member]:
-    """The members with the name of the new one, without those that have left."""
-    return [m for m in members if m.name == new.name and not m.is_zombie]
-
-
-def in_order(status: ClusterStatus, moves: list[Move]) -> list[Move]:
+def _sort_transitions(status: ClusterStatus, transitions: list[_Transition]) -> list[_Transition]:
     """
-    The moves in the order in which they are made.
+    Sort transitions into execution order.
 
-    Voters that are down or corrupt leave first, since an add may be refused while they are there. Of these, the voters
-    without a successor go first. Then come members that only join. The leader leaves last, so leadership moves once.
-    A move that needs the name of another voter comes after the move of that voter.
+    Voters that are down or corrupt are removed first, because they can block MemberAdd; among those, plain removals
+    precede replacements. Plain joins come next. The leader is removed last, so that leadership moves only once. A new
+    member that reuses the name of another voter comes after that voter's removal.
     """
 
-    def place(move: Move) -> tuple[bool, int, bool]:
-        rank = _rank(status, move.old)
-        return _is_blocked(status, move), rank, (move.new is None) == bool(rank)
+    def sort_key(transition: _Transition) -> tuple[bool, _Priority, bool]:
+        priority, is_plain_removal = _priority(status, transition.old), transition.new is None
+        runs_later = not is_plain_removal if priority is _Priority.UNHEALTHY else is_plain_removal
+        return _needs_name_of_other_voter(status, transition), priority, runs_later
 
-    return sorted(moves, key=place)
-
-
-def _rank(status: ClusterStatus, old: Member | None) -> int:
-    if old is None:
-        return 1
-    if is_down(status, old) or old.id in status.corrupt:
-        return 0
-    return 3 if old.id == status.leader else 2
+    return sorted(transitions, key=sort_key)
 
 
-def _is_blocked(status: ClusterStatus, move: Move) -> bool:
-    return bool(move.new and namesakes(move.new, (m for m in status.voters if m != move.old)))
+def _priority(status: ClusterStatus, old_member: Member | None) -> _Priority:
+    if old_member is None:
+        return _Priority.JOIN_ONLY
+    if is_down(status, old_member) or old_member.id in status.corrupt:
+        return _Priority.UNHEALTHY
+    return _Priority.LEADER if old_member.id == status.leader else _Priority.FOLLOWER
+
+
+def _needs_name_of_other_voter(status: ClusterStatus, transition: _Transition) -> bool:
+    other_voters = (m for m in status.voters if m != transition.old)
+    return bool(transition.new and _members_named(transition.new.name, other_voters))

@@ -1,30 +1,30 @@
-"""Texts from outside: names from a cluster, reasons from a caller. They are shown escaped everywhere."""
+"""Escape untrusted text, such as member names and cancellation reasons, before it is displayed."""
 
 from __future__ import annotations
 
 import re
 
-# A link, an image, HTML, code or the end of a table's cell would begin with one of these.
-_MARKDOWN = re.compile(r"([\\`*\[\]<>|~])")
-# Temporal's UI makes one dash of two, except in code.
-_FLAG = re.compile(r"(?<![\w-])--[a-z][a-z-]*")
+# Characters that can start a link, an image, HTML, emphasis or a code span, or end a table cell.
+_MARKDOWN_SPECIAL = re.compile(r"([\\`*\[\]<>|~])")
+# The Temporal UI renders "--" as a single dash, except inside a code span.
+_COMMAND_LINE_FLAG = re.compile(r"(?<![\w-])--[a-z][a-z-]*")
 
 
 def escape_control_chars(text: str, *, lines: bool = False) -> str:
     r"""
-    `text`, with every control character and every invisible character as its escape: `\x1b`, `\u202e`.
+    Replace control characters and invisible characters with escape sequences such as `\x1b` and `\u202e`.
 
-    With `lines`, line breaks stay as they are.
+    If `lines` is true, newlines are preserved.
     """
     if text.isprintable():
         return text
-    return "".join(c if c.isprintable() or (lines and c == "\n") else _escape(c) for c in text)
+    return "".join(c if c.isprintable() or (lines and c == "\n") else _escape_char(c) for c in text)
 
 
 def escape_markdown(text: str) -> str:
-    """`visible` text, escaped for Markdown as well: it makes no link, no image and no HTML. A flag becomes code."""
-    return _FLAG.sub(r"`\g<0>`", _MARKDOWN.sub(r"\\\1", escape_control_chars(text)))
+    """Escape control characters and Markdown, so that `text` cannot inject links, images or HTML. Flags become code."""
+    return _COMMAND_LINE_FLAG.sub(r"`\g<0>`", _MARKDOWN_SPECIAL.sub(r"\\\1", escape_control_chars(text)))
 
 
-def _escape(character: str) -> str:
+def _escape_char(character: str) -> str:
     return character.encode("unicode_escape").decode("ascii")

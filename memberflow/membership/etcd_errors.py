@@ -1,7 +1,8 @@
 """
-etcd's errors: a row for each, with its texts, whether the call may have been applied, and the next step.
+A catalog of etcd's errors: their messages, whether the request may have been applied, and a hint for the operator.
 
-An error decides how long to wait and which message a person gets. The next *act* is decided by looking.
+An error determines only the backoff and the message shown. A status check always decides whether to send the next
+mutation.
 """
 
 from __future__ import annotations
@@ -16,70 +17,70 @@ from memberflow.membership.errors import MemberflowError
 
 @dataclass(frozen=True, eq=False)
 class ErrorSpec:
-    """All that is known of an error."""
+    """How to recognize an error, and what it implies."""
 
-    #: "no": the call certainly changed nothing. "maybe": it may have been applied, or may still be.
+    #: "no" if the request definitely had no effect. "maybe" if it may have been applied, or may be applied later.
     applied: Literal["no", "maybe"]
-    #: The whole texts with which servers from 3.4 to 3.7 send this error. Some texts are the beginning of others.
+    #: The exact messages that etcd 3.4 to 3.7 use for this error. Match them in full: some are prefixes of others.
     texts: tuple[str, ...] = ()
-    #: The status code of gRPC that alone means this error, whatever the text. Empty: none does.
+    #: The gRPC status code that identifies this error regardless of the message. Empty if there is none.
     code: str = ""
-    #: The next thing to do. Empty where waiting or looking again is enough.
+    #: What the operator should do next. Empty if waiting or retrying is enough.
     hint: str = ""
 
 
 class Kind(Enum):
     """
-    The errors by etcd's own names, those of `ErrGRPC…` in its `api/v3rpc/rpctypes/error.go` without that prefix.
+    Error kinds, named after the `ErrGRPC…` variables in etcd's `api/v3rpc/rpctypes/error.go`, without the prefix.
 
-    Errors without a text there are read from gRPC's codes, or found by memberflow itself.
+    Kinds that are not defined there are derived from gRPC status codes or detected by memberflow itself.
     """
 
-    # ---- certainly not applied ----
+    # ---- Definitely not applied ----
 
-    #: The same peer URLs were added within the same second.
+    #: The same peer URLs were added twice within one second, which yields the same member ID.
     MemberExist = ErrorSpec("no", ("etcdserver: member ID already exist",))
     PeerURLExist = ErrorSpec("no", ("etcdserver: Peer URLs already exists",))
-    #: The cluster has as many learners as --max-learners permits.
+    #: The cluster has reached its --max-learners limit.
     TooManyLearners = ErrorSpec("no", ("etcdserver: too many learner members in cluster",))
     MemberBadURLs = ErrorSpec(
         "no",
         ("etcdserver: given member URLs are invalid",),
-        hint="a peer URL is scheme://host:port without a path, e.g. https://10.0.0.14:2380",
+        hint="write the peer URL as scheme://host:port without a path, for example https://10.0.0.14:2380",
     )
-    #: Removed IDs never come back.
+    #: The ID of a removed member is never reused.
     MemberNotFound = ErrorSpec("no", ("etcdserver: member not found",))
-    #: The member is a voter already. Through the leader, this call changed nothing.
+    #: The member is already a voter. If the request was sent to the leader, it had no effect.
     MemberNotLearner = ErrorSpec("no", ("etcdserver: can only promote a learner member",))
-    #: Its log is not in sync with the leader's. It may or may not be a learner.
+    #: The member's log is not in sync with the leader's. This does not prove that the member is still a learner.
     LearnerNotReady = ErrorSpec("no", ("etcdserver: can only promote a learner member which is in sync with leader",))
     MemberNotEnoughStarted = ErrorSpec("no", ("etcdserver: re-configuration failed due to not enough started members",))
-    #: Fewer voters than etcd asks for have been connected to the leader for 5 seconds.
+    #: Too few voters have been connected to the leader for the last 5 seconds.
     Unhealthy = ErrorSpec(
         "no",
         ("etcdserver: unhealthy cluster",),
-        hint="etcd refuses this for 5 s after any member (re)connected, and while a voter is down",
+        hint="check that all voters are up; etcd also rejects this request for 5s after a member (re)connects",
     )
     NotLeader = ErrorSpec("no", ("etcdserver: not leader",))
     BadLeaderTransferee = ErrorSpec("no", ("etcdserver: bad leader transferee",))
-    #: All calls ask with `hasleader`, so nothing was proposed.
+    #: Every request carries the `hasleader` metadata, so nothing was proposed.
     NoLeader = ErrorSpec("no", ("etcdserver: no leader",))
     NotSupportedForLearner = ErrorSpec("no", ("etcdserver: rpc not supported for learner",))
     NotCapable = ErrorSpec("no", ("etcdserver: not capable",))
-    #: The leader lagged behind its own log for a second, and didn't propose.
+    #: The leader's applied index lagged behind its own log for a second, so it did not propose the request.
     TimeoutWaitAppliedIndex = ErrorSpec(
         "no", ("etcdserver: request timed out, waiting for the applied index took too long",)
     )
     ClusterIDMismatch = ErrorSpec("no", ("etcdserver: cluster ID mismatch",))
     RequestTooManyRequests = ErrorSpec("no", ("etcdserver: too many requests",))
-    #: The member was stopping, and took no proposals any more.
+    #: The member was shutting down and no longer accepted proposals.
     RaftStopped = ErrorSpec("no", ("raft: stopped",))
-    #: Raft takes no proposals while leadership is being moved.
+    #: Raft drops proposals during a leadership transfer.
     ProposalDropped = ErrorSpec("no", ("raft proposal dropped",))
     Corrupt = ErrorSpec(
         "no",
         ("etcdserver: corrupt cluster",),
-        hint="a CORRUPT alarm is active: find the corrupt member before changing the membership",
+        hint="identify the corrupt member with `etcdctl alarm list` before changing the membership",
     )
     UserEmpty = ErrorSpec(
         "no",
@@ -95,62 +96,62 @@ class Kind(Enum):
     AuthFailed = ErrorSpec(
         "no",
         ("etcdserver: authentication failed, invalid user ID or password",),
-        hint="check username and password_file of this cluster in the clusters file",
+        hint="check username and password_file for this cluster in the clusters file",
     )
     AuthNotEnabled = ErrorSpec("no", ("etcdserver: authentication is not enabled",))
-    #: It expired, or the member that kept it was restarted.
+    #: The token expired, or the member that stored it was restarted.
     InvalidAuthToken = ErrorSpec("no", ("etcdserver: invalid auth token", "auth: invalid auth token"))
     AuthOldRevision = ErrorSpec("no", ("etcdserver: revision of auth store is old",))
     PermissionDenied = ErrorSpec(
         "no",
         ("etcdserver: permission denied", "auth: permission denied"),
-        hint="membership changes need a user with etcd's role root",
+        hint="use an etcd user that has the root role, which membership changes require",
     )
-    #: The address has no TLS and is not in the clusters file, so it gets no token.
+    #: The URL does not use TLS and is not in the clusters file, so the auth token was withheld.
     Untrusted = ErrorSpec("no")
-    #: The server doesn't know the call.
+    #: The server does not implement the RPC.
     Unimplemented = ErrorSpec("no", code="UNIMPLEMENTED")
-    #: No connection was made, so nothing was sent.
-    Unreachable = ErrorSpec("no", hint="is the member up, and can the worker reach this address?")
-    #: A server is there, and TLS keeps this client from it.
-    Guarded = ErrorSpec("no", hint="the server wants a certificate that its CA has issued")
+    #: No connection could be established, so nothing was sent.
+    Unreachable = ErrorSpec("no", hint="check that the member is up and that the worker can reach this address")
+    #: A server is listening, but TLS prevents this client from connecting.
+    Guarded = ErrorSpec("no", hint="use a client certificate issued by a CA that the server trusts")
 
-    # ---- perhaps applied ----
+    # ---- Possibly applied ----
 
     DeadlineExceeded = ErrorSpec(
         "maybe", ("etcdserver: context deadline exceeded", "context deadline exceeded"), "DEADLINE_EXCEEDED"
     )
     Canceled = ErrorSpec("maybe", ("etcdserver: request canceled", "etcdserver: request cancelled"), "CANCELLED")
-    #: The connection broke while the call was outstanding.
+    #: The connection was lost while the request was in flight.
     ConnectionLost = ErrorSpec("maybe")
-    #: A leader that just removed itself answers this, too.
+    #: A leader that has just removed itself also returns this error.
     Stopped = ErrorSpec("maybe", ("etcdserver: server stopped",))
     Timeout = ErrorSpec("maybe", ("etcdserver: request timed out",))
     TimeoutDueToLeaderFail = ErrorSpec(
         "maybe", ("etcdserver: request timed out, possibly due to previous leader failure",)
     )
     TimeoutDueToConnectionLost = ErrorSpec("maybe", ("etcdserver: request timed out, possibly due to connection lost",))
-    #: The leader may have moved all the same.
+    #: Leadership may have been transferred despite the timeout.
     TimeoutLeaderTransfer = ErrorSpec("maybe", ("etcdserver: request timed out, leader transfer took too long",))
-    #: A read met an election.
+    #: A leader election interrupted a read.
     LeaderChanged = ErrorSpec("maybe", ("etcdserver: leader changed",))
-    #: A text that is not in this table. Code and text are kept.
-    Unrecognized = ErrorSpec("maybe", hint="the log of the member may say more")
+    #: An error that is not in this catalog. Its status code and message are preserved.
+    Unrecognized = ErrorSpec("maybe", hint="check the member's log for details")
 
 
-#: Etcd refuses the worker's user. Waiting does not help.
+#: Authentication and authorization errors. Retrying does not help.
 NO_ACCESS = (Kind.UserEmpty, Kind.UserNotFound, Kind.AuthFailed, Kind.PermissionDenied)
 
 
 class EtcdError(MemberflowError):
-    """A call to etcd failed."""
+    """A request to etcd failed."""
 
-    def __init__(self, kind: Kind, text: str, code: str = "", endpoint: str = "") -> None:
-        super().__init__(text)
+    def __init__(self, kind: Kind, message: str, code: str = "", endpoint: str = "") -> None:
+        super().__init__(message)
         self.kind = kind
         self.hint = kind.value.hint
-        #: The text and gRPC's code, as they came.
-        self.message = text
+        #: The original message and gRPC status code.
+        self.message = message
         self.code = code
         self.endpoint = endpoint
 
@@ -163,41 +164,37 @@ class EtcdError(MemberflowError):
         return self.kind.value.applied
 
     def __str__(self) -> str:
-        told = (
-            f"{self.endpoint}: {simplify_grpc_message(self.message)}"
-            if self.endpoint
-            else simplify_grpc_message(self.message)
-        )
-        return f"{told} ({self.code})" if self.kind is Kind.Unrecognized and self.code else told
+        cause = simplify_grpc_message(self.message)
+        text = f"{self.endpoint}: {cause}" if self.endpoint else cause
+        return f"{text} ({self.code})" if self.kind is Kind.Unrecognized and self.code else text
 
 
 def has_kind(error: object, *kinds: Kind) -> TypeGuard[EtcdError]:
-    """Whether this is one of these errors of etcd."""
+    """Return whether `error` is an EtcdError of one of these kinds."""
     return isinstance(error, EtcdError) and error.kind in kinds
 
 
-# ---- plain words for gRPC's texts ----
+# ---- Readable versions of gRPC's error messages ----
 
-
-# gRPC's texts around the words of the system, and plain words for some of them.
-_AROUND = re.compile(
+# The boilerplate that gRPC puts in front of the operating system's error message.
+_CONNECT_ERROR_PREFIX = re.compile(
     r"^failed to connect to all addresses; last error: \w+: \S+: (?:Failed to connect to remote host: )?"
 )
-_UNRESOLVED = re.compile(r"^errors resolving (\S+):\d+: ")
-_OTHER_TOKENS = "invalid auth token: all members need the same --auth-token, and the same keys"
-_PLAIN = {
+_DNS_ERROR = re.compile(r"^errors resolving (\S+):\d+: ")
+_AUTH_MISMATCH_MESSAGE = "invalid auth token (all members must use the same --auth-token setting and keys)"
+_READABLE_MESSAGES = {
     "Connection refused": "connection refused",
-    "Deadline Exceeded": "no answer in time",
-    "connection attempt timed out before receiving SETTINGS frame": "the connection was accepted, and nothing came",
-    "etcdserver: invalid auth token": _OTHER_TOKENS,
-    "auth: invalid auth token": _OTHER_TOKENS,
-    "Received http2 header with status: 404": "it is not an etcd member (HTTP 404)",
+    "Deadline Exceeded": "request timed out",
+    "connection attempt timed out before receiving SETTINGS frame": "connected, but timed out waiting for a response",
+    "etcdserver: invalid auth token": _AUTH_MISMATCH_MESSAGE,
+    "auth: invalid auth token": _AUTH_MISMATCH_MESSAGE,
+    "Received http2 header with status: 404": "the server is not an etcd member (HTTP 404)",
 }
 
 
-def simplify_grpc_message(text: str) -> str:
-    """The cause in gRPC's text for a call that failed, without addresses that are already in the error."""
-    if unresolved := _UNRESOLVED.match(text):
-        return f"the name {unresolved[1]} cannot be resolved"
-    cause = _AROUND.sub("", text)
-    return _PLAIN.get(cause, cause)
+def simplify_grpc_message(message: str) -> str:
+    """Extract the cause from a gRPC error message, dropping the address, which EtcdError already shows."""
+    if unresolved := _DNS_ERROR.match(message):
+        return f"cannot resolve host {unresolved[1]}"
+    cause = _CONNECT_ERROR_PREFIX.sub("", message)
+    return _READABLE_MESSAGES.get(cause, cause)

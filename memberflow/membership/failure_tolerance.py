@@ -1,75 +1,100 @@
-"""The links between the members: how many voters may die, and who does not reach whom."""
+"""Failure tolerance and peer connectivity: how many voters can fail, and which members cannot reach each other."""
 
 from __future__ import annotations
 
 from itertools import combinations
 from urllib.parse import urlsplit
 
+from memberflow.membership.codes import Code
 from memberflow.membership.model import ClusterStatus, Member
 from memberflow.membership.names import host_port_of, is_loopback, is_unspecified
-from memberflow.membership.verdicts import quorum
+from memberflow.membership.verdicts import Warn, quorum
 
-# With more live voters, the spare does not count links: it tries each set of voters that may die, 256 sets with nine.
-_MOST = 9
+# Taking peer connectivity into account means trying every set of voters that could fail, which is 256 sets for nine
+# voters. With more live voters than this, connectivity is ignored.
+_MAX_VOTERS_FOR_EXHAUSTIVE_SEARCH = 9
 
 
 def failure_tolerance(status: ClusterStatus) -> int:
     """
-    How many voters may die, whichever they are, so that a voter that is left still reaches a quorum. -1: none does now.
+    Return how many voters can fail, in the worst case, without losing quorum; -1 if quorum is already lost.
 
-    Two members are linked where one of them dials the other, or where that is not known: raft needs no more (tried).
+    The cluster has quorum as long as some surviving voter is connected to a majority. Two members count as connected
+    if either can dial the other, which is all that Raft needs (verified by experiment), or if their connectivity is
+    unknown.
     """
-    live, needed = {m.id for m in status.live_voters}, quorum(len(status.voters))
-    most = max(-1, len(live) - needed)
-    reached = {i: {j for j in live if not _apart(status, i, j)} for i in live}
-    if len(live) > _MOST or all(others == live for others in reached.values()):
-        return most
-    for dead in range(most + 1):
-        for gone in map(set, combinations(live, dead)):
-            if all(len(reached[i] - gone) < needed for i in live - gone):
-                return dead - 1
-    return most
+    live, majority = {m.id for m in status.live_voters}, quorum(len(status.voters))
+    upper_bound = max(-1, len(live) - majority)
+    reachable = {voter: {peer for peer in live if not _are_partitioned(status, voter, peer)} for voter in live}
+    if len(live) > _MAX_VOTERS_FOR_EXHAUSTIVE_SEARCH or all(peers == live for peers in reachable.values()):
+        return upper_bound
+    for failure_count in range(upper_bound + 1):
+        for failed in map(set, combinations(live, failure_count)):
+            if all(len(reachable[voter] - failed) < majority for voter in live - failed):
+                return failure_count - 1
+    return upper_bound
 
 
-def keeps_failure_tolerance(before: int, then: ClusterStatus, wanted: int = 1) -> bool:
-    """Whether `wanted` voters may die after a change, or as many as `before`. Always False if the quorum is lost."""
-    return failure_tolerance(then) >= max(0, min(wanted, before))
+def keeps_failure_tolerance(tolerance_before: int, status_after: ClusterStatus, required: int = 1) -> bool:
+    """
+    Return whether the failure tolerance after a change is at least `required`, or no lower than it was before.
+
+    The result is always False if the change would leave the cluster without quorum.
+    """
+    return failure_tolerance(status_after) >= max(0, min(required, tolerance_before))
+
+
+def peer_connectivity_warnings(status: ClusterStatus) -> tuple[Warn, ...]:
+    """Return a warning for each pair of partitioned members, and for each member that its peers cannot dial."""
+    responsive = sorted((m for m in status.members if m.id in status.statuses), key=lambda m: (m.name, m.id))
+    warnings = [_warn_partitioned(a, b) for a, b in combinations(responsive, 2) if _are_partitioned(status, a.id, b.id)]
+    for member in responsive:
+        peers = [
+            peer
+            for peer in responsive
+            if (peer.id, member.id) in status.disconnected and not _are_partitioned(status, peer.id, member.id)
+        ]
+        if peers:
+            warnings.append(_warn_unreachable_peer_url(member, peers, from_all_peers=len(peers) == len(responsive) - 1))
+    return tuple(warnings)
 
 
 def describe_disconnected_peers(status: ClusterStatus) -> tuple[str, ...]:
-    """A sentence for each two members that don't reach each other, and for each member that others can't dial."""
-    here = sorted((m for m in status.members if m.id in status.statuses), key=lambda m: (m.name, m.id))
-    told = [_tell_apart(one, other) for one, other in combinations(here, 2) if _apart(status, one.id, other.id)]
-    for member in here:
-        others = [m for m in here if (m.id, member.id) in status.disconnected and not _apart(status, m.id, member.id)]
-        if others:
-            told.append(_tell_undialled(member, others, by_all=len(others) == len(here) - 1))
-    return tuple(told)
+    """Return each peer connectivity problem together with its remedy, for use in the message of a wait or refusal."""
+    return tuple(f"{warning.message} ({warning.hint})" for warning in peer_connectivity_warnings(status))
 
 
-def _apart(status: ClusterStatus, one: str, other: str) -> bool:
-    return (one, other) in status.disconnected and (other, one) in status.disconnected
+def _are_partitioned(status: ClusterStatus, first_id: str, second_id: str) -> bool:
+    return (first_id, second_id) in status.disconnected and (second_id, first_id) in status.disconnected
 
 
-def _tell_apart(one: Member, other: Member) -> str:
-    places = [host_port_of(m.peer_urls[0]) or (m.peer_urls[0], 0) for m in (one, other)]
-    hosts, ports = (" and ".join(dict.fromkeys(map(str, each))) for each in zip(*places, strict=True))
-    names = f"{one.name or one.id} and {other.name or other.id}"
-    return f"{names} don't reach each other: open port {ports} between {hosts}, both ways"
-
-
-def _tell_undialled(member: Member, others: list[Member], *, by_all: bool) -> str:
-    """The sentence for a member that others can't dial. It looks healthy, since it dials the others itself."""
-    listed = urlsplit(member.peer_urls[0])
-    told = (
-        f"{' and '.join(m.name or m.id for m in others)} can't reach {member.name or member.id} at "
-        f"{member.peer_urls[0]}, where it is listed: open that port"
+def _warn_partitioned(first: Member, second: Member) -> Warn:
+    addresses = [host_port_of(m.peer_urls[0]) or (m.peer_urls[0], 0) for m in (first, second)]
+    hosts, ports = (" and ".join(dict.fromkeys(map(str, values))) for values in zip(*addresses, strict=True))
+    return Warn(
+        f"{first.name or first.id} and {second.name or second.id} cannot reach each other",
+        f"open port {ports} between {hosts} in both directions",
+        code=Code.PEERS_DISCONNECTED,
     )
-    if not by_all:
-        return f"{told} for them"
-    elsewhere = (url for url in member.client_urls if not is_loopback(url) and not is_unspecified(url))
-    if member.is_learner:  # an update would make a voter of it in the lists alone (etcd#21694)
-        return f"{told} or, if its address has changed, remove it and join it again"
-    now = {urlsplit(url).netloc.rpartition(":")[0] for url in elsewhere} - {listed.netloc.rpartition(":")[0]}
-    url = f"{listed.scheme}://{now.pop()}:{listed.port}" if len(now) == 1 else "URL"
-    return f"{told} or, if its address has changed, `etcdctl member update {member.id} --peer-urls={url}`"
+
+
+def _warn_unreachable_peer_url(member: Member, peers: list[Member], *, from_all_peers: bool) -> Warn:
+    """Warn about a member that `peers` cannot dial. It appears healthy, because it dials them itself."""
+    peer_names = " and ".join(peer.name or peer.id for peer in peers)
+    message = f"{peer_names} cannot reach {member.name or member.id} at its peer URL {member.peer_urls[0]}"
+    if not from_all_peers:
+        hint = f"open that port to {peer_names}"
+    elif member.is_learner:  # MemberUpdate would turn it into a voter, but only in the member lists (etcd#21694)
+        hint = "open that port or, if the member's address has changed, remove it and join it again"
+    else:
+        update_command = f"etcdctl member update {member.id} --peer-urls={_guess_peer_url(member) or 'URL'}"
+        hint = f"open that port or, if the member's address has changed, run `{update_command}`"
+    return Warn(message, hint, code=Code.PEERS_DISCONNECTED)
+
+
+def _guess_peer_url(member: Member) -> str | None:
+    """Infer a moved member's new peer URL from its client URLs. Return None unless they have exactly one other host."""
+    peer_url = urlsplit(member.peer_urls[0])
+    routable_urls = (url for url in member.client_urls if not is_loopback(url) and not is_unspecified(url))
+    hosts = {urlsplit(url).netloc.rpartition(":")[0] for url in routable_urls} - {peer_url.netloc.rpartition(":")[0]}
+    return f"{peer_url.scheme}://{hosts.pop()}:{peer_url.port}" if len(hosts) == 1 else None

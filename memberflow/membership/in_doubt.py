@@ -1,8 +1,9 @@
 """
-Members that may still have a call without an answer.
+Track which members may still hold an in-doubt request: one that was sent but received no response.
 
-A frozen member keeps a request in its socket buffer. No raft log has it, so an entry that commits at another leader
-proves nothing about it. Once thawed, the member reads the request and forwards it. So it must be heard, or be gone.
+A frozen member keeps the request in its socket buffer. The request is not in any raft log, so committing an entry under
+another leader proves nothing about it. When the member resumes, it reads the request and forwards it to the leader. The
+request is therefore in doubt until that member either responds again or is known to be gone.
 """
 
 from __future__ import annotations
@@ -12,42 +13,50 @@ from dataclasses import dataclass
 from memberflow.membership.model import ClusterStatus
 from memberflow.membership.names import is_loopback
 
-#: Seconds for which a member must be heard, in every look, before the requests that it had are done. All late effects
-#: that were measured came within 0.07 s of the thaw. A member that follows a leader proposes or forwards at once.
+#: How long, in seconds, a member must respond to every status check before its buffered requests count as drained.
+#: A member that follows a leader proposes or forwards a request immediately: in measurements, every late effect
+#: appeared within 0.07 s after the member resumed.
 DRAIN_PERIOD = 2.0
 
 
 @dataclass(frozen=True)
 class Recipient:
-    """A voter that may still have a call."""
+    """A voter that may still hold an in-doubt request."""
 
     id: str
-    #: Its name and ID, for a person.
+    #: The member's name and ID, for display.
     label: str
-    #: The client URLs at which it answered as itself. Nothing else is evidence of its process.
+    #: The client URLs at which the member responded with its own ID. Other URLs prove nothing about its process.
     urls: tuple[str, ...] = ()
 
 
-def possible_recipients(before: ClusterStatus, receiver: str, leaving: str = "") -> tuple[Recipient, ...]:
+def possible_recipients(status: ClusterStatus, sent_to: str, removed_id: str | None = None) -> tuple[Recipient, ...]:
     """
-    The voters that may have a call: its receiver, and any other that may have led since then.
+    Return the voters that may hold a request: the one it was sent to, and any that may have been the leader since.
 
-    `before`: the look before the call. A voter that was silent then can't have led. `leaving`: the member that the call
-    removes, which is not asked for anything.
+    `status` is the status check that preceded the request. A voter that was unresponsive then cannot have been the
+    leader. `removed_id` is the member that the request removes; it is excluded because it must not be contacted.
     """
-    found = [m for m in before.voters if m.id != leaving and (m.id in before.statuses or m.id == receiver)]
-    return tuple(Recipient(m.id, m.label, before.statuses[m.id].urls if m.id in before.statuses else ()) for m in found)
-
-
-def all_voters_as_recipients(status: ClusterStatus) -> tuple[Recipient, ...]:
-    """Every voter, where it is not known who was sent a call. A silent one is looked for where it advertises itself."""
+    voters = [m for m in status.voters if m.id != removed_id and (m.id in status.statuses or m.id == sent_to)]
     return tuple(
-        Recipient(m.id, m.label, own.urls if own else tuple(url for url in m.client_urls if not is_loopback(url)))
-        for m in status.voters
-        for own in [status.statuses.get(m.id)]
+        Recipient(m.id, m.label, status.statuses[m.id].urls if m.id in status.statuses else ()) for m in voters
     )
 
 
+def all_voters_as_recipients(status: ClusterStatus) -> tuple[Recipient, ...]:
+    """
+    Return every voter, for use when the recipient of a request is unknown.
+
+    An unresponsive voter is given its advertised client URLs, except for loopback addresses.
+    """
+    recipients = []
+    for voter in status.voters:
+        voter_status = status.statuses.get(voter.id)
+        urls = voter_status.urls if voter_status else tuple(url for url in voter.client_urls if not is_loopback(url))
+        recipients.append(Recipient(voter.id, voter.label, urls))
+    return tuple(recipients)
+
+
 def is_responsive(member_id: str, status: ClusterStatus) -> bool:
-    """Whether the member answered this look itself and follows the leader, so that it holds no request back."""
+    """Return whether the member responded to this status check and follows the leader, so it buffers no request."""
     return member_id in status.statuses and any(m.id == member_id for m in status.live_voters)

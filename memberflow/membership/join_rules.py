@@ -1,9 +1,10 @@
-"""The judgements of a join."""
+"""The rules for the steps of a join: adding a learner, syncing it, promoting it, verifying, and rolling back."""
 
 from __future__ import annotations
 
 from dataclasses import replace
 
+from memberflow.membership.codes import Code
 from memberflow.membership.errors import MemberflowError
 from memberflow.membership.etcd_errors import Kind, has_kind
 from memberflow.membership.failure_tolerance import (
@@ -21,344 +22,383 @@ from memberflow.membership.verdicts import (
     StepContext,
     Verdict,
     Wait,
-    became_voter,
     describe_unhealthy_voters,
     foreign_learners,
     hint_for_foreign_learner,
     quorum,
+    refuse_promoted_learner,
     refuse_zombie,
+    unhealthy_voters_code,
     version_of,
     wait_if_unstable,
 )
 
-# A learner that lacks at most so many raft entries has caught up. A distant one in a busy cluster is always a few
-# hundred behind. Of a short log it may lack a tenth: etcd itself promotes no learner that lacks more.
+# A learner has caught up when it is at most this many Raft entries behind. In a busy cluster, a distant learner always
+# lags by a few hundred. For a short log the limit is a tenth of the log, because etcd does not promote a
+# learner that is further behind.
 MAX_LAG = 1_000
-# The leader's view of a member that has not started, by the name that raft has for it.
-_LEADER = {
-    "StateProbe": "the leader gets no answer from it",
-    "StateSnapshot": "the leader sends it a snapshot",
-    "StateReplicate": "the leader reaches it",
+
+# What the leader's Raft progress state means for a member that has not started.
+_LEADER_VIEW_BY_STATE = {
+    "StateProbe": "the leader gets no response from it",
+    "StateSnapshot": "the leader is sending it a snapshot",
+    "StateReplicate": "the leader can reach it",
 }
 
-
-# Measured: 3.7 reads no log that 3.5 has written. A snapshot takes its place.
-_OLD_LOG = (
-    "`unmarshal should never fail` is etcd 3.7, which can't read the log of 3.5 that the voters have: start each voter "
-    "once with --snapshot-count=1, and once without"
+# Verified by experiment: etcd 3.7 cannot read log entries written by 3.5. Forcing a snapshot gets rid of them.
+_LEGACY_LOG_HINT = (
+    "If the log shows `unmarshal should never fail`, etcd 3.7 cannot read the entries that the voters still have from "
+    "3.5; restart each voter once with --snapshot-count=1, then once more without it"
 )
 
 
 def evaluate_add(status: ClusterStatus, context: StepContext) -> Verdict:
     """
-    May the learner be added? Done when there is a member with one of these peer URLs and no other machine's name.
+    Decide whether the learner can be added.
 
-    A member that this change has added is known by its ID. It is never added twice.
+    Return Done if a member already has one of the requested peer URLs, unless its name belongs to a different machine.
+    Once this change has added a member, it identifies the member by ID and never adds it again.
     """
     if context.member_id:
-        return Done(context.member_id) if status.member(context.member_id) else _removed_by_others(context)
-    if refused := evaluate_peer_urls(status, context):
-        return refused
-    found = status.with_peer_urls(context.peer_urls)
-    if context.was_added and len(found) == 1 and found[0].is_learner:
-        return Done(found[0].id)
-    if others := [m for m in found if m.name and not is_same_host(m.name, context.name)] or found[1:]:
-        taken = sorted(set(others[0].peer_urls) & set(context.peer_urls))
+        return Done(context.member_id) if status.member(context.member_id) else _refuse_removed_by_others(context)
+    if refusal := evaluate_peer_urls(status, context):
+        return refusal
+    existing = status.with_peer_urls(context.peer_urls)
+    if context.was_added and len(existing) == 1 and existing[0].is_learner:
+        return Done(existing[0].id)
+    if conflicting := [m for m in existing if m.name and not is_same_host(m.name, context.name)] or existing[1:]:
+        shared_urls = sorted(set(conflicting[0].peer_urls) & set(context.peer_urls))
         return Refuse(
-            f"peer URL {', '.join(taken)} belongs to member {others[0].label}",
-            "give the new member a peer URL of its own. On the same machine, reinstalled, `replace` the old member",
+            f"peer URL {', '.join(shared_urls)} is already used by {conflicting[0].label}",
+            "give the new member its own peer URL. If you reinstalled that machine, use `memberflow replace` instead",
             Failure.PEER_URL_CONFLICT,
         )
-    if found:
-        return Done(found[0].id)
-    used = {url for m in (*status.voters, *status.learners) for url in m.peer_urls} | set(context.peer_urls)
+    if existing:
+        return Done(existing[0].id)
+    used_urls = {url for m in (*status.voters, *status.learners) for url in m.peer_urls} | set(context.peer_urls)
     for member in status.members:
-        if member.is_zombie and (twice := used & set(member.peer_urls)):
-            return refuse_zombie(member, f"Its peer URL {min(twice)} can't be listed twice: no new member could start")
+        if member.is_zombie and (duplicates := used_urls & set(member.peer_urls)):
+            return refuse_zombie(
+                member, f"its peer URL {min(duplicates)} would be listed twice, so no new member could start"
+            )
         if member.name == context.name and not member.is_zombie:
             return Refuse(
-                f"the name {context.name} belongs to member {member.label} at {', '.join(member.peer_urls)}",
-                "if it is that member, write its peer URL as etcd does. Otherwise choose another name, or `replace` it",
+                f"the name {context.name} is already used by {member.label} at {', '.join(member.peer_urls)}",
+                "if you mean that member, give its peer URL exactly as etcd lists it. Otherwise choose another name, "
+                "or use `memberflow replace`",
                 Failure.NAME_CONFLICT,
             )
-    return evaluate_supported(status) or _judge_slot(status, context)
+    return evaluate_supported(status) or _evaluate_add_readiness(status, context)
 
 
 def evaluate_version(status: ClusterStatus) -> Refuse | None:
-    """Refuses servers older than 3.5, for every kind of change."""
-    for answer in status.statuses.values():
-        if version_of(answer.version) < (3, 5):
+    """Refuse a cluster with a member older than etcd 3.5. This applies to every operation."""
+    for member_status in status.statuses.values():
+        if version_of(member_status.version) < (3, 5):
             return Refuse(
-                f"member {answer.member_id} runs etcd {answer.version}, and 3.5 is the oldest supported version",
-                "upgrade etcd: 3.4 is end of life and ignores linearizable member lists",
+                f"member {member_status.member_id} runs etcd {member_status.version}, but 3.5 or later is required",
+                "upgrade etcd (3.4 is end of life and does not support linearizable member lists)",
                 Failure.UNSUPPORTED_VERSION,
             )
     return None
 
 
 def evaluate_supported(status: ClusterStatus) -> Refuse | None:
-    """Refuses servers older than 3.5, clusters with corrupt data, and downgrades: waiting would not help."""
-    if refused := evaluate_version(status):
-        return refused
-    if target := next((own.downgrade for own in status.statuses.values() if own.downgrade), ""):
+    """Refuse a join if the cluster is older than etcd 3.5, is being downgraded, or has corrupt data."""
+    if refusal := evaluate_version(status):
+        return refusal
+    if target_version := next((s.downgrade for s in status.statuses.values() if s.downgrade), None):
         return Refuse(
-            f"a downgrade to etcd {target} is enabled, and no new member can start meanwhile",
-            "finish it, or end it with `etcdctl downgrade cancel`",
+            f"no new member can start while a downgrade to etcd {target_version} is in progress",
+            "finish the downgrade, or cancel it with `etcdctl downgrade cancel`",
             Failure.UNSUPPORTED_VERSION,
         )
     if corrupt := status.corrupt:
         return Refuse(
             f"a CORRUPT alarm is active on {', '.join(corrupt)}",
-            "remove that member (`etcdctl endpoint hashkv --cluster` shows which it is), then `etcdctl alarm disarm`",
+            "identify the corrupt member with `etcdctl endpoint hashkv --cluster`, remove it, "
+            "then run `etcdctl alarm disarm`",
             Failure.CORRUPT_ALARM,
         )
     return None
 
 
-def _judge_slot(status: ClusterStatus, context: StepContext) -> Verdict:
-    old = next((m for m in status.down_voters if m.id == context.old_member_id), None)
-    if old and status.leader and not context.was_added:  # an add that was sent may still take effect
-        return Refuse(f"{old.label} is down, so it leaves first", code=Failure.ORDER_IMPOSSIBLE)
-    if others := foreign_learners(status.members, context.policy):
-        other = others[0]
-        taken = f"learner {other.label} at {', '.join(other.peer_urls)} takes the learner slot"
+def _evaluate_add_readiness(status: ClusterStatus, context: StepContext) -> Verdict:
+    """Decide whether the learner slot is free and etcd would accept MemberAdd right now."""
+    down_old_member = next((m for m in status.down_voters if m.id == context.old_member_id), None)
+    # The order cannot change once MemberAdd has been sent, because that request may still take effect.
+    if down_old_member and status.leader and not context.was_added:
+        return Refuse(f"{down_old_member.label} is down, so it must be removed first", code=Failure.ORDER_IMPOSSIBLE)
+    if learners := foreign_learners(status.members, context.policy):
+        learner = learners[0]
         return Wait(
-            f"{taken}. If no change joins it: {hint_for_foreign_learner(context.cluster, status, other)}",
-            foreign=other.id,
+            f"the learner slot is taken by {learner.label} at {', '.join(learner.peer_urls)}; "
+            f"if no change is joining it, {hint_for_foreign_learner(context.cluster, status, learner)}",
+            code=Code.FOREIGN_LEARNER_PRESENT,
+            foreign=learner.id,
         )
-    if not_now := wait_if_unstable(status):
-        return not_now
-    # etcd's strict check before an add. It counts members that left and are listed again, as voters that are down.
-    # Servers before 3.5.30 and 3.6.11 want every voter.
-    left = [m for m in status.members if m.is_zombie and not m.is_learner]
-    listed = len(status.voters) + len(left)
+    if wait := wait_if_unstable(status):
+        return wait
+    # This mirrors etcd's strict reconfiguration check, which counts zombie members as voters that are down. Before
+    # 3.5.30 and 3.6.11, it requires every voter to be connected.
+    zombies = [m for m in status.members if m.is_zombie and not m.is_learner]
+    listed_voters = len(status.voters) + len(zombies)
     version = version_of(status.statuses[status.leader].version)
-    wants_all = version < (3, 5, 30) or (3, 6) <= version < (3, 6, 11)
-    needed = listed if wants_all or listed < 2 else quorum(listed + 1)
-    if left and len(status.voters) < needed:
-        return refuse_zombie(
-            left[0], "It has no vote, but etcd counts it as a silent voter, and refuses to add a member"
-        )
-    if len(status.live_voters) < needed:
-        return Wait(f"etcd refuses an add while {describe_unhealthy_voters(status)}")
-    if sum((status.leader, m.id) not in status.disconnected for m in status.live_voters) < needed:
-        return Wait(f"etcd refuses an add while {'; '.join(describe_disconnected_peers(status))}", stuck=True)
+    requires_all_voters = version < (3, 5, 30) or (3, 6) <= version < (3, 6, 11)
+    required = listed_voters if requires_all_voters or listed_voters < 2 else quorum(listed_voters + 1)
+    if zombies and len(status.voters) < required:
+        return refuse_zombie(zombies[0], "etcd counts it as a voter that is down, and will not add a member")
+    if len(status.live_voters) < required:
+        message = f"etcd will not add a member while {describe_unhealthy_voters(status)}"
+        return Wait(message, code=unhealthy_voters_code(status))
+    if sum((status.leader, m.id) not in status.disconnected for m in status.live_voters) < required:
+        message = f"etcd will not add a member while {'; '.join(describe_disconnected_peers(status))}"
+        return Wait(message, code=Code.PEERS_DISCONNECTED, stuck=True)
     return Ready()
 
 
 def evaluate_sync(status: ClusterStatus, context: StepContext) -> Verdict:
-    """Has the learner caught up, by the leader's view and its own status?"""
+    """Return Done once the learner has caught up, according to both the leader and the learner itself."""
     member = status.member(context.member_id)
     if member is None:
-        return _removed_by_others(context)
+        return _refuse_removed_by_others(context)
     if member.was_promoted:
         return Done()
-    if not_now := wait_if_unstable(status):
-        return not_now
+    if wait := wait_if_unstable(status):
+        return wait
+
     phase = sync_phase(status, member)
-    own = status.statuses.get(member.id)
+    if phase == "not started" and member.is_learner:
+        return Wait(f"{context.name} has not started", code=Code.MEMBER_NOT_STARTED, phase=phase)
     if phase == "not started":
-        may_die = max(0, failure_tolerance(status))
-        voter = f": it was added as a voter, so until it starts {may_die or 'none'} may die"
-        return Wait(f"member {context.name} has not started{'' if member.is_learner else voter}", phase=phase)
+        tolerance = max(0, failure_tolerance(status))
+        message = (
+            f"{context.name} was added as a voter and has not started (failure tolerance {tolerance} until it does)"
+        )
+        return Wait(message, code=Code.VOTER_NEVER_STARTED, phase=phase)
     if phase == "receiving snapshot":
-        return Wait("the learner receives a snapshot", phase=phase)
-    if own is None:
-        return Wait(f"the learner does not answer: {status.unresponsive_reason(member.id)}", phase=phase)
-    if not own.is_learner:
-        return Wait("the learner has not applied its own add yet", phase=phase)
-    raft = status.progress.get(member.id)
-    if raft is not None and raft.state != "StateReplicate":
-        return Wait(f"the leader does not replicate to the learner ({raft.state})", phase=phase)
-    behind = status.lag(member.id) or 0
-    if behind > min(MAX_LAG, status.statuses[status.leader].raft_index // 10):
-        return Wait(f"the learner is {behind} raft entries behind", phase=phase)
+        return Wait("the learner is receiving a snapshot", code=Code.RECEIVING_SNAPSHOT, phase=phase)
+
+    learner_status, progress = status.statuses.get(member.id), status.progress.get(member.id)
+    if learner_status is None:
+        cause = status.unresponsive_reason(member.id)
+        if progress is not None and progress.state != "StateReplicate":
+            message = f"the learner is unresponsive ({cause}), and the leader is not replicating to it"
+            return Wait(message, code=Code.NOT_REPLICATING, phase=phase)
+        return Wait(f"waiting for the learner's client port ({cause})", code=Code.AWAITING_CLIENT_PORT, phase=phase)
+    if not learner_status.is_learner:
+        return Wait("the learner has not yet applied the log entry that added it", code=Code.CATCHING_UP, phase=phase)
+    if progress is not None and progress.state != "StateReplicate":
+        message = f"the leader is not replicating to the learner ({progress.state})"
+        return Wait(message, code=Code.NOT_REPLICATING, phase=phase)
+    lag = status.lag(member.id) or 0
+    if lag > min(MAX_LAG, status.statuses[status.leader].raft_index // 10):
+        return Wait(f"the learner is {lag} Raft entries behind", code=Code.CATCHING_UP, phase=phase)
     return Done()
 
 
 def diagnose_not_started(
-    status: ClusterStatus, context: StepContext, answer: str | MemberflowError, issuers: tuple[str, str] = ("", "")
+    status: ClusterStatus,
+    context: StepContext,
+    probe_result: str | MemberflowError,
+    issuers: tuple[str, str] = ("", ""),
 ) -> str:
     """
-    The evidence why a member that was added has not started, and the next thing to check.
+    Explain why a member that was added has not started, and what to check next.
 
-    `answer`: the ID of the cluster that answers at its peer URLs, or why none does. `issuers`: of its peer certificate,
-    and of that of a voter. Empty: there is none.
+    `probe_result` is the cluster ID reported at the member's peer URLs, or the error from probing them. `issuers` holds
+    the issuer of the member's peer certificate and that of a voter's; each is empty if no certificate was presented.
     """
-    values = f"`memberflow env {context.cluster} {context.name}`"
-    raft = status.progress.get(context.member_id)
-    seen = _LEADER.get(raft.state, f"the leader has it in {raft.state}") if raft else "the leader does not show it"
-    own, others = issuers
-    if own != others and others:
+    member_env = f"the member env from `memberflow env {context.cluster} {context.name}`"
+    connectivity_hint = "that the voters can reach this URL and trust its certificate"
+    leader_view = "the leader reports no progress for it"
+    if progress := status.progress.get(context.member_id):
+        leader_view = _LEADER_VIEW_BY_STATE.get(progress.state, f"the leader reports it as {progress.state}")
+
+    member_issuer, voter_issuer = issuers
+    if voter_issuer and member_issuer != voter_issuer:
         return (
-            f"its peer certificate was issued by {own}, and those of the voters by {others}: give it one of that "
-            "authority, and start it again"
+            f"its peer certificate was issued by {member_issuer}, but the voters' certificates by {voter_issuer}. "
+            "Give it a certificate from the voters' CA and restart it"
         )
-    if has_kind(answer, Kind.Guarded):
+    if has_kind(probe_result, Kind.Guarded):
         return (
-            f"a server is at its peer URL, and {seen}. It is most likely a cluster of its own, started without the "
-            f"values of {values}: empty its data directory, and start it with them. Otherwise, can the voters reach "
-            "this URL, and do they trust its certificate?"
+            f"a server is listening at its peer URL, and {leader_view}. It was probably started without {member_env} "
+            "and formed its own cluster. If so, empty its data directory and restart it with those variables. "
+            f"Otherwise, check {connectivity_hint}"
         )
-    if isinstance(answer, MemberflowError):
-        often = ", often a peer certificate that the voters refuse" if context.peer_urls[0].startswith("https:") else ""
-        if any(own.version.startswith("3.6.") for own in status.statuses.values()):
-            often += f". {_OLD_LOG}"
+    if isinstance(probe_result, MemberflowError):
+        diagnosis = (
+            f"its peer URL does not respond ({probe_result}), and {leader_view}. Start etcd there with an empty data "
+            f"directory and {member_env}. If etcd exits immediately, check its log"
+        )
+        if context.peer_urls[0].startswith("https:"):
+            diagnosis += "; a common cause is a peer certificate that the voters reject"
+        if any(s.version.startswith("3.6.") for s in status.statuses.values()):
+            diagnosis += f". {_LEGACY_LOG_HINT}"
+        return diagnosis
+    if probe_result != status.cluster_id:
         return (
-            f"{answer}, and {seen}: is etcd running there? Start it with the values of {values} and an empty data "
-            f"directory. If it ends at once, its log says why{often}"
+            f"a different cluster ({probe_result}) responds at its peer URL, so it was started with old data or "
+            f"without its member env. Empty its data directory and restart it with {member_env}"
         )
-    if answer != status.cluster_id:
-        return (
-            f"another cluster ({answer}) answers at its peer URL, so it was started without its values or with "
-            f"old data: empty its data directory, and start it with the values of {values}"
-        )
-    return (
-        f"it answers this worker at its peer URL, and {seen}: can the voters reach this URL, and do they trust its "
-        "certificate?"
-    )
+    return f"it responds to this worker at its peer URL, and {leader_view}. Check {connectivity_hint}"
 
 
 def sync_phase(status: ClusterStatus, member: Member) -> Phase:
-    """The phase of a learner, by the leader's view where that is known."""
-    raft = status.progress.get(member.id)
-    own = status.statuses.get(member.id)
-    if raft is not None and raft.state == "StateSnapshot":
+    """Return a learner's sync phase, using the leader's Raft progress if it is available."""
+    progress, member_status = status.progress.get(member.id), status.statuses.get(member.id)
+    if progress is not None and progress.state == "StateSnapshot":
         return "receiving snapshot"
-    if own is None and not member.name and (raft is None or raft.match == 0):
+    if member_status is None and not member.name and (progress is None or progress.match == 0):
         return "not started"
-    return "replicating" if raft or own else "unknown"
+    return "replicating" if progress or member_status else "unknown"
 
 
 def evaluate_promote(status: ClusterStatus, context: StepContext) -> Verdict:
     """
-    May the learner become a voter?
+    Decide whether the learner can be promoted.
 
-    Only when the learner itself has just answered: etcd compares log positions, and would promote a frozen or dead one.
+    The learner itself must have responded to this status check. etcd only compares log positions, and would promote a
+    learner that is frozen or dead.
     """
-    synced = evaluate_sync(status, context)
+    sync_verdict = evaluate_sync(status, context)
     member = status.member(context.member_id)
-    if not isinstance(synced, Done) or member is None or member.was_promoted:
-        return synced
+    if not isinstance(sync_verdict, Done) or member is None or member.was_promoted:
+        return sync_verdict
     if member.id in status.just_started:
-        return Wait(f"it is not known yet if the voters reach the learner at {', '.join(member.peer_urls)}")
-    then, before = status.with_voter(member.id), failure_tolerance(status)
-    # It may dial the voters itself, so that raft goes on. But where none dials it, no snapshot would ever reach it, and
-    # etcd would refuse the next add.
-    is_dialled = any((voter.id, member.id) not in status.disconnected for voter in status.live_voters)
-    if is_dialled and keeps_failure_tolerance(before, then):
+        message = f"waiting for the voters to connect to the learner at {', '.join(member.peer_urls)}"
+        return Wait(message, code=Code.AWAITING_PEER_CONNECTIONS)
+    status_after, tolerance_before = status.with_voter(member.id), failure_tolerance(status)
+    # Raft keeps working as long as the learner dials the voters. But if no voter can dial the learner, it could never
+    # receive a snapshot, and etcd would reject the next MemberAdd.
+    is_reachable = any((voter.id, member.id) not in status.disconnected for voter in status.live_voters)
+    if is_reachable and keeps_failure_tolerance(tolerance_before, status_after):
         return Ready()
-    if keeps_failure_tolerance(before, replace(then, disconnected=())):
-        return Wait("; ".join(describe_disconnected_peers(status)), phase="caught up", stuck=True)
-    alive = f"{len(then.voters)} voters with {len(then.live_voters)} alive"
-    return Wait(
-        f"after the promote {alive} would spare {failure_tolerance(then)}: {describe_unhealthy_voters(status)}",
-        phase="caught up",
-    )
+    if keeps_failure_tolerance(tolerance_before, replace(status_after, disconnected=())):
+        message = "; ".join(describe_disconnected_peers(status))
+        return Wait(message, code=Code.PEERS_DISCONNECTED, phase="caught up", stuck=True)
+    tolerance_after = failure_tolerance(status_after)
+    consequence = "no quorum" if tolerance_after < 0 else f"failure tolerance {tolerance_after}"
+    voters_up = f"{len(status_after.live_voters)}/{len(status_after.voters)} voters up"
+    summary = f"promoting the learner now would leave {voters_up} and {consequence}"
+    message = "; ".join(filter(None, (summary, describe_unhealthy_voters(status))))
+    return Wait(message, code=Code.PROMOTION_UNSAFE, phase="caught up")
 
 
 def evaluate_promotion_verified(status: ClusterStatus, context: StepContext) -> Verdict:
-    """Do the voters and the member itself say that it is a voter?"""
+    """Return Done once all voters, including the new one, report the promotion and the new voter serves reads."""
     member = status.member(context.member_id)
     if member is None:
-        return _removed_by_others(context)
+        return _refuse_removed_by_others(context)
+    member_status = status.statuses.get(member.id)
     if member.is_learner or status.list_conflicts:
-        return Wait("not every voter's list says voter yet")
-    own = status.statuses.get(member.id)
-    if own is None:
-        return Wait(f"the new voter does not answer: {status.unresponsive_reason(member.id)}")
-    if own.is_learner:
-        return Wait("the lists say voter, the member itself says learner")
-    if member.id not in status.readers:
-        return Wait("no linearizable read went through the new voter yet")
-    return Done()
+        message = "not all voters list the new member as a voter yet"
+    elif member_status is None:
+        message = f"the new voter has not responded yet ({status.unresponsive_reason(member.id)})"
+    elif member_status.is_learner:
+        message = "the new member is listed as a voter, but still reports itself as a learner"
+    elif member.id not in status.readers:
+        message = "the new voter has not served a linearizable read yet"
+    else:
+        return Done()
+    return Wait(message, code=Code.AWAITING_CONFIRMATION)
 
 
 def contradicts(status: ClusterStatus, context: StepContext) -> bool:
-    """Whether all lists say voter while the member itself says learner (etcd#18347)."""
-    member, own = status.member(context.member_id), status.statuses.get(context.member_id)
-    return bool(member and own and not member.is_learner and not status.list_conflicts and own.is_learner)
+    """Return whether all voters list the member as a voter while it reports itself as a learner (etcd#18347)."""
+    member, member_status = status.member(context.member_id), status.statuses.get(context.member_id)
+    if member is None or member_status is None:
+        return False
+    return not member.is_learner and not status.list_conflicts and member_status.is_learner
 
 
 def evaluate_rollback(status: ClusterStatus, context: StepContext) -> Verdict:
     """
-    May our learner be removed? Done when it is gone. A voter is never removed by a rollback.
+    Decide whether this change's learner can be removed. Return Done if it is gone. A rollback never removes a voter.
 
-    Some versions list a learner as a voter (etcd#21694). Until the leader has heard from it, it has not been promoted.
+    Some etcd versions list a learner as a voter (etcd#21694). Such a member cannot have been promoted if the leader has
+    never heard from it.
     """
     member = status.member(context.member_id)
     if member is None or member.is_zombie:
         return Done()
     if member.was_promoted:
-        return became_voter(member)
-    if not_now := wait_if_unstable(status):
-        return not_now
-    is_unheard = member.id in status.progress and sync_phase(status, member) == "not started"
-    if not (member.is_learner or is_unheard):
-        return Wait(f"member {member.id} is listed as a voter, and it is not known if it has started")
+        return refuse_promoted_learner(member)
+    if wait := wait_if_unstable(status):
+        return wait
+    never_started = member.id in status.progress and sync_phase(status, member) == "not started"
+    if not (member.is_learner or never_started):
+        message = f"member {member.id} is listed as a voter, and it is unknown whether it has started"
+        return Wait(message, code=Code.MEMBER_ROLE_UNKNOWN)
     return Ready()
 
 
-def _removed_by_others(context: StepContext) -> Refuse:
+def _refuse_removed_by_others(context: StepContext) -> Refuse:
     return Refuse(
-        f"member {context.name} ({context.member_id}) is no longer in the member list, but not by this change",
-        "run the same join again to add it anew, with an empty data directory",
+        f"{context.name} ({context.member_id}) was removed from the cluster by someone else",
+        "empty its data directory, then run the same command again",
         Failure.REMOVED_BY_OTHERS,
     )
 
 
-# ---- the new member's peer URLs: no other member's host and port, and as safe as the voters' own ----
+# ---- The new member's peer URLs ----
 
 
 def evaluate_peer_urls(status: ClusterStatus, context: StepContext) -> Refuse | None:
-    """Refuses peer URLs at which the cluster's data would be unprotected, or the new member could never start."""
+    """Refuse peer URLs that would expose the cluster's data, or at which the new member could never start."""
     if any(set(m.peer_urls) & set(context.peer_urls) for m in status.voters):
-        return None  # The new member is in already, or another member has the URL: that is judged elsewhere.
-    return _judge_scheme(status, context) or _judge_place(status, context)
+        return None  # The member has already joined, or another one has the URL. `evaluate_add` handles both cases.
+    return _evaluate_scheme(status, context) or _evaluate_address(status, context)
 
 
-def _judge_scheme(status: ClusterStatus, context: StepContext) -> Refuse | None:
+def _evaluate_scheme(status: ClusterStatus, context: StepContext) -> Refuse | None:
     """
-    Refuses a new member whose scheme differs from the voters' peer URLs.
+    Refuse a peer URL whose scheme differs from that of the voters' peer URLs.
 
-    Over http the voters would send it every key and value unencrypted, and ask for no certificate. Where the voters
-    have both schemes, as during a change to TLS, the new member has https.
+    Over http, the voters would send every key and value unencrypted, without asking for a certificate. If the voters
+    use both schemes, as they do during a migration to TLS, the new member must use https.
     """
-    secure = any(url.startswith("https:") for m in status.voters for url in m.peer_urls)
-    wrong = [url for url in context.peer_urls if url.startswith("https:") != secure]
-    if not status.voters or not wrong:
+    uses_tls = any(url.startswith("https:") for m in status.voters for url in m.peer_urls)
+    mismatched = [url for url in context.peer_urls if url.startswith("https:") != uses_tls]
+    if not status.voters or not mismatched:
         return None
-    scheme = "https" if secure else "http"
-    others = ". Over http, any machine at that address would get all data of the cluster" if secure else ""
+    scheme = "https" if uses_tls else "http"
+    risk = "; over http, any machine at that address would receive all of the cluster's data" if uses_tls else ""
     return Refuse(
-        f"peer URL {wrong[0]} is not {scheme}, as the voters' peer URLs are{others}",
-        f"give the new member a peer URL that begins with {scheme}://",
+        f"peer URL {mismatched[0]} must use {scheme}, as the voters do{risk}",
+        f"give the new member a peer URL that starts with {scheme}://",
         Failure.INSECURE_PEER_URL,
     )
 
 
-def _judge_place(status: ClusterStatus, context: StepContext) -> Refuse | None:
-    """Refuses the host and port of another member, under any scheme: only one process can listen there."""
+def _evaluate_address(status: ClusterStatus, context: StepContext) -> Refuse | None:
+    """
+    Refuse a remote member if a voter has only loopback peer URLs, and refuse the host and port of another member.
+
+    The scheme is irrelevant here, because only one process can listen on a port.
+    """
     if not any(is_loopback(url) for url in context.peer_urls):
         for member in status.voters:
             if member.peer_urls and all(is_loopback(url) for url in member.peer_urls):
                 return Refuse(
-                    f"voter {member.label} has the peer URL {member.peer_urls[0]}: on the new member's machine it "
-                    "leads to the new member itself",
-                    f"restart {member.name or member.id} with `--listen-peer-urls` at an address that others reach, "
-                    f"and then tell the cluster: `etcdctl member update {member.id} --peer-urls=URL`",
+                    f"the new member could not reach {member.label}, whose peer URL {member.peer_urls[0]} is a "
+                    "loopback address",
+                    f"restart {member.name or member.id} with `--listen-peer-urls` set to an address that other "
+                    f"machines can reach, then run `etcdctl member update {member.id} --peer-urls=URL`",
                     Failure.PEER_URL_CONFLICT,
                 )
-    wanted = {place: url for url in context.peer_urls if (place := host_port_of(url))}
+    requested_urls = {address: url for url in context.peer_urls if (address := host_port_of(url))}
     for member in status.members:
         if set(member.peer_urls) & set(context.peer_urls):
             continue
         for kind, urls in (("peer", member.peer_urls), ("client", member.client_urls)):
             for url in urls:
-                if (place := host_port_of(url)) in wanted:
+                if (address := host_port_of(url)) in requested_urls:
                     return Refuse(
-                        f"peer URL {wanted[place]} leads to the {kind} URL {url} of member {member.label}",
-                        "a member joins under a host and port of its own",
+                        f"peer URL {requested_urls[address]} has the same host and port as the {kind} URL {url} of "
+                        f"{member.label}",
+                        "give the new member a host and port that no other member uses",
                         Failure.PEER_URL_CONFLICT,
                     )
     return None

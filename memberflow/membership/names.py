@@ -1,4 +1,4 @@
-"""Names and URLs, as etcd, Temporal and a handover can carry them."""
+"""Validate names and URLs, so that they are safe to use in etcd, in workflow IDs and in a member env."""
 
 from __future__ import annotations
 
@@ -10,87 +10,90 @@ from urllib.parse import urlsplit
 
 from pydantic import AfterValidator
 
-# A workflow ID is made of two names and etcd writes a name into every line of its log.
+# A workflow ID contains two names, and etcd writes a name to every log line.
 MAX_NAME_LENGTH = 128
-_LONGEST_HOST = 253
-#: The most peer URLs that one member may have.
+_MAX_HOST_LENGTH = 253
+#: The maximum number of peer URLs per member.
 MAX_PEER_URLS = 16
 
-_NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]*")
-_LABEL = r"[a-z0-9_](?:[a-z0-9_-]{0,61}[a-z0-9_])?"
-_DNS_NAME = re.compile(rf"{_LABEL}(?:\.{_LABEL})*")
-# Resolvers take such a host for an IP address in an old spelling: `0`, `127.1`, `0x7f.0.0.1`.
-_NUMERIC = re.compile(r"(?:.*\.)?(?:\d+|0x[0-9a-f]*)")
-# `urlsplit` passes over some characters. A handover has the URL as it was written, and a shell reads that.
-_WHOLE = re.compile(r"https?://(?:[\w.-]+|\[[\da-f:.]+\]):\d+/?", re.ASCII | re.IGNORECASE)
+_VALID_NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]*")
+_DNS_LABEL = r"[a-z0-9_](?:[a-z0-9_-]{0,61}[a-z0-9_])?"
+_DNS_NAME = re.compile(rf"{_DNS_LABEL}(?:\.{_DNS_LABEL})*")
+# Resolvers interpret these hosts as IP addresses in a legacy notation: `0`, `127.1`, `0x7f.0.0.1`.
+_NUMERIC_HOST = re.compile(r"(?:.*\.)?(?:\d+|0x[0-9a-f]*)")
+# `urlsplit` ignores some characters. The member env contains the URL verbatim and is read by a shell, so the whole
+# string must match.
+_SAFE_URL = re.compile(r"https?://(?:[\w.-]+|\[[\da-f:.]+\]):\d+/?", re.ASCII | re.IGNORECASE)
 
-_EXPECTED = "write scheme://host:port, e.g. https://10.0.0.14:2380"
+_EXPECTED_FORMAT = "(expected scheme://host:port, for example https://10.0.0.14:2380)"
 
 
 def check_name(value: str) -> str:
     """
-    A cluster's or member's name, unchanged.
+    Validate a cluster or member name and return it unchanged.
 
-    Raises ValueError for a name that could not stand in a workflow ID or in ETCD_INITIAL_CLUSTER.
+    Raises ValueError if the name cannot be used in a workflow ID or in ETCD_INITIAL_CLUSTER.
     """
     if len(value) > MAX_NAME_LENGTH:
-        raise ValueError(f"a name of {len(value)} characters is too long: use {MAX_NAME_LENGTH} at most")
-    if not _NAME.fullmatch(value):
+        raise ValueError(f"the name is too long ({len(value)} characters; the maximum is {MAX_NAME_LENGTH})")
+    if not _VALID_NAME.fullmatch(value):
         raise ValueError(
-            f"{value!r} is not a valid name: use letters, digits, '.', '_' and '-', first a letter or digit"
+            f"{value!r} is not a valid name (use letters, digits, '.', '_' and '-'; start with a letter or digit)"
         )
     return value
 
 
-def check_member(value: str) -> str:
+def check_member_name_or_id(value: str) -> str:
     """
-    A member of a cluster, by its name or ID, unchanged.
+    Validate the name or ID of an existing member and return it unchanged.
 
-    Raises ValueError for a name that a workflow ID can't have. Etcd takes any text as a name.
+    etcd accepts any string as a name, but a workflow ID does not. Raises ValueError for such a name.
     """
     if not is_name(value):
-        raise ValueError(f"{value!r} can't be used here: give the member's ID, which `memberflow status` shows")
+        raise ValueError(
+            f"{value!r} cannot be used to select a member; use the member ID that `memberflow status` shows"
+        )
     return value
 
 
 def is_same_host(name: str, other: str) -> bool:
-    """Whether two members' names can be those of one machine: `n4`, `N4` and `n4.example` can."""
+    """Return whether two member names could refer to the same machine, as `n4`, `N4` and `n4.example` do."""
     short, long = sorted((name.lower(), other.lower()), key=len)
     return short == long or (bool(short) and long.startswith(f"{short}."))
 
 
 def is_name(value: str) -> bool:
-    """Whether `check_name` accepts a name that came from a cluster."""
-    return len(value) <= MAX_NAME_LENGTH and _NAME.fullmatch(value) is not None
+    """Return whether `check_name` would accept this name."""
+    return len(value) <= MAX_NAME_LENGTH and _VALID_NAME.fullmatch(value) is not None
 
 
 @dataclass(frozen=True)
 class Address:
-    """The parts of an etcd URL."""
+    """A parsed etcd client or peer URL."""
 
     scheme: str
-    #: In lower case. An IPv6 address has no brackets here.
+    #: Lowercase, and without the brackets around an IPv6 address.
     host: str
     port: int
 
     @property
     def ip(self) -> IPv4Address | IPv6Address | None:
-        """The host as an IP address, None for a DNS name."""
-        return _ip(self.host)
+        """The host as an IP address, or None for a DNS name."""
+        return _parse_ip(self.host)
 
     @property
     def is_loopback(self) -> bool:
-        """Whether it leads a client to the client's own machine."""
+        """Whether the host is `localhost` or a loopback IP address."""
         return self.host == "localhost" or bool(self.ip and self.ip.is_loopback)
 
     @property
     def is_unspecified(self) -> bool:
-        """Whether it is 0.0.0.0 or [::]: servers listen there, and no client can dial it."""
+        """Whether the host is 0.0.0.0 or [::], which a server can listen on but a client cannot dial."""
         return bool(self.ip and self.ip.is_unspecified)
 
     @property
     def host_port(self) -> tuple[str, int]:
-        """Host and port, without the scheme. 127.0.0.1 and ::1 become `localhost`."""
+        """The host and port, with 127.0.0.1 and ::1 normalized to `localhost`."""
         host = "localhost" if self.host in ("127.0.0.1", "::1") else self.host
         return host, self.port
 
@@ -101,40 +104,41 @@ class Address:
 
 def parse_url(value: str) -> Address:
     """
-    The parts of an etcd URL.
+    Parse an etcd client or peer URL.
 
-    Raises ValueError, with the reason, for a URL that etcd would refuse as peer or client URL, or that a handover
-    cannot carry.
+    Raises ValueError if etcd would reject the URL or if it is unsafe in a member env.
     """
-    # An error is logged and kept, so a possible password does not go into it.
-    shown = repr(re.sub(r"//.*@", "//…@", value)[:200])
+    # Errors are logged and stored, so redact any password.
+    redacted = repr(re.sub(r"//.*@", "//…@", value)[:200])
     if ",http" in value:
-        raise ValueError(f"{shown} is more than one URL: give each on its own, as in `--peer-url URL --peer-url URL`")
-    if (bare := re.fullmatch(r"(https?)://([0-9A-Fa-f:]+:[0-9A-Fa-f:]+):(\d+)", value)) and _ip(bare[2]):
-        raise ValueError(f"an IPv6 address has brackets in a URL: {bare[1]}://[{bare[2]}]:{bare[3]}")
+        raise ValueError(
+            f"{redacted} contains more than one URL; pass them separately: `--peer-url URL --peer-url URL`"
+        )
+    if (ipv6 := re.fullmatch(r"(https?)://([0-9A-Fa-f:]+:[0-9A-Fa-f:]+):(\d+)", value)) and _parse_ip(ipv6[2]):
+        raise ValueError(f"an IPv6 address in a URL needs brackets, as in {ipv6[1]}://[{ipv6[2]}]:{ipv6[3]}")
     try:
         parts = urlsplit(value)
         port = parts.port
     except ValueError:
-        raise ValueError(f"{shown} is not a valid URL: {_EXPECTED}") from None
+        raise ValueError(f"{redacted} is not a valid URL {_EXPECTED_FORMAT}") from None
     if parts.scheme not in ("http", "https"):
-        raise ValueError(f"{shown} has the scheme {parts.scheme!r}, not http or https: {_EXPECTED}")
+        raise ValueError(f"{redacted} has the scheme {parts.scheme!r} instead of http or https {_EXPECTED_FORMAT}")
     if re.search(r"\s", value):
-        raise ValueError(f"{shown} has white space in it: {_EXPECTED}")
+        raise ValueError(f"{redacted} contains whitespace {_EXPECTED_FORMAT}")
     if not parts.hostname or port is None:
-        raise ValueError(f"{shown} lacks a host or a port: {_EXPECTED}")
+        raise ValueError(f"{redacted} is missing a host or a port {_EXPECTED_FORMAT}")
     if port == 0:
-        raise ValueError(f"{shown} has the port 0, where no member can be reached: {_EXPECTED}")
-    host = _host(parts.hostname, bracketed=parts.netloc.startswith("["))
+        raise ValueError(f"{redacted} uses port 0, which cannot be dialed {_EXPECTED_FORMAT}")
+    host = _normalize_host(parts.hostname, bracketed=parts.netloc.startswith("["))
     if host is None:
-        raise ValueError(f"{shown} has a host that is neither a DNS name nor an IP address: {_EXPECTED}")
-    if not _WHOLE.fullmatch(value):
-        raise ValueError(f"{shown} has more than scheme, host and port: {_EXPECTED}")
+        raise ValueError(f"{redacted} has a host that is neither a DNS name nor an IP address {_EXPECTED_FORMAT}")
+    if not _SAFE_URL.fullmatch(value):
+        raise ValueError(f"{redacted} must contain only a scheme, a host and a port {_EXPECTED_FORMAT}")
     return Address(parts.scheme, host, port)
 
 
 def find_address(url: str) -> Address | None:
-    """The parts of a URL that came from a cluster, None where this service would not accept it."""
+    """Parse a URL that etcd reported, or return None if `parse_url` rejects it."""
     try:
         return parse_url(url)
     except ValueError:
@@ -142,77 +146,77 @@ def find_address(url: str) -> Address | None:
 
 
 def host_port_of(url: str) -> tuple[str, int] | None:
-    """Host and port of a URL that came from a cluster, None where `find_address` finds none."""
+    """Return the host and port of a URL that etcd reported, or None if the URL is invalid."""
     address = find_address(url)
     return address.host_port if address else None
 
 
 def is_loopback(url: str) -> bool:
-    """Whether a URL leads each client to its own machine."""
+    """Return whether the URL's host is `localhost` or a loopback IP address."""
     address = find_address(url)
     return address is not None and address.is_loopback
 
 
 def is_unspecified(url: str) -> bool:
-    """Whether a URL has 0.0.0.0 or [::] as its host, which no client can dial."""
+    """Return whether the URL's host is 0.0.0.0 or [::], which a client cannot dial."""
     address = find_address(url)
     return address is not None and address.is_unspecified
 
 
 def check_url(value: str) -> str:
     """
-    An etcd URL (scheme, host and port): scheme and host in lower case, and nothing behind the port.
+    Validate an etcd URL and return it normalized: lowercase scheme and host, and nothing after the port.
 
-    Raises ValueError as `parse_url` does.
+    Raises ValueError if `parse_url` rejects it.
     """
     return str(parse_url(value))
 
 
 def check_peer_url(value: str) -> str:
-    """As `check_url`, for a new member's peer URL: the other members must be able to dial it."""
+    """Validate and normalize a new member's peer URL like `check_url`, and also require that peers can dial it."""
     address = parse_url(value)
     if address.is_unspecified:
-        raise ValueError(f"{value!r} is not an address that other members can dial: write the new member's own address")
+        raise ValueError(f"{value!r} is not an address that other members can dial; use the new member's own address")
     return str(address)
 
 
 def check_urls(value: str) -> str:
-    """Peer URLs with commas between them, unchanged: etcd compares texts. Raises ValueError as `parse_url` does."""
+    """Validate comma-separated peer URLs and return them unchanged, because etcd compares them as strings."""
     for url in value.split(","):
         parse_url(url)
     return value
 
 
 def check_initial_cluster(value: str) -> str:
-    """A value of ETCD_INITIAL_CLUSTER, unchanged. Raises ValueError for a row that is no name and URL."""
-    for row in value.split(","):
-        name, _, url = row.partition("=")
+    """Validate an ETCD_INITIAL_CLUSTER value and return it unchanged. Each entry must have the form NAME=URL."""
+    for entry in value.split(","):
+        name, _, url = entry.partition("=")
         check_name(name)
         parse_url(url)
     return value
 
 
-def _host(host: str, *, bracketed: bool) -> str | None:
-    """The host in its one spelling, None when it is neither a DNS name nor an IP address."""
-    if ip := _ip(host):
+def _normalize_host(host: str, *, bracketed: bool) -> str | None:
+    """Return the canonical form of a host, or None if it is neither a DNS name nor an IP address."""
+    if ip := _parse_ip(host):
         return str(ip) if bracketed == (ip.version == 6) else None
-    if bracketed or len(host) > _LONGEST_HOST or _NUMERIC.fullmatch(host):
+    if bracketed or len(host) > _MAX_HOST_LENGTH or _NUMERIC_HOST.fullmatch(host):
         return None
     return host if _DNS_NAME.fullmatch(host) else None
 
 
-def _ip(host: str) -> IPv4Address | IPv6Address | None:
-    for kind in (IPv4Address, IPv6Address):
+def _parse_ip(host: str) -> IPv4Address | IPv6Address | None:
+    for address_type in (IPv4Address, IPv6Address):
         try:
-            ip: IPv4Address | IPv6Address = kind(host)
+            ip: IPv4Address | IPv6Address = address_type(host)
         except AddressValueError:
             continue
-        # A zone has a meaning on one machine only.
+        # An IPv6 zone ID is only meaningful on one machine.
         return None if "%" in host else ip
     return None
 
 
 Name = Annotated[str, AfterValidator(check_name)]
-MemberName = Annotated[str, AfterValidator(check_member)]
+MemberName = Annotated[str, AfterValidator(check_member_name_or_id)]
 Url = Annotated[str, AfterValidator(check_url)]
 PeerUrl = Annotated[str, AfterValidator(check_peer_url)]

@@ -1,4 +1,4 @@
-"""Explains a cluster without a quorum, from the list that one voter keeps for itself."""
+"""Diagnosis of a cluster that has lost quorum, based on one voter's local member list."""
 
 from __future__ import annotations
 
@@ -9,33 +9,39 @@ from memberflow.membership.model import Member, build_member_env
 from memberflow.membership.verdicts import quorum
 
 
-def quorum_loss_error(members: tuple[Member, ...], silent: Mapping[str, str]) -> ClusterUnreachable | None:
+def quorum_loss_error(members: tuple[Member, ...], unresponsive: Mapping[str, str]) -> ClusterUnreachable | None:
     """
-    The error, with its next step. None where enough voters answer, as during an election.
+    Return an error that explains the loss of quorum, or None if a majority of voters responds, as during an election.
 
-    `members`: a list that is not linearizable, so it may be old: it explains, and is no evidence. `silent`: why members
-    do not answer, by their IDs.
+    `members` comes from a read that is not linearizable and may be stale, so it is used only to explain the failure,
+    never to make a decision. `unresponsive` maps member IDs to the reason why they did not respond.
     """
     voters = [m for m in members if not m.is_learner]
-    away = [m for m in voters if m.id in silent]
-    new, there, needed = [m for m in away if not m.name], len(voters) - len(away), quorum(len(voters))
-    if there >= needed:
+    unresponsive_voters = [m for m in voters if m.id in unresponsive]
+    responsive_count, majority = len(voters) - len(unresponsive_voters), quorum(len(voters))
+    if responsive_count >= majority:
         return None
-    told = f"this worker reaches no quorum: of {len(voters)} voters {there} {'answers' if there == 1 else 'answer'}"
-    if new and there + len(new) >= needed:
-        url = ", ".join(new[0].peer_urls)
-        error = ClusterUnreachable(f"{told}. The member at {url} was added as a voter, and never started")
-        values = " ".join(f"{key}={value}" for key, value in build_member_env(members, new[0].id, "NAME").env().items())
-        error.hint = f"start etcd there with these values, and the quorum is back: {values}"
+    summary = f"this worker cannot reach a quorum ({responsive_count}/{len(voters)} voters responding)"
+
+    never_started = [m for m in unresponsive_voters if not m.name]
+    if never_started and responsive_count + len(never_started) >= majority:
+        urls = ", ".join(never_started[0].peer_urls)
+        error = ClusterUnreachable(f"{summary}; the member at {urls} was added as a voter and has never started")
+        member_env = build_member_env(members, never_started[0].id, "NAME").env()
+        variables = " ".join(f"{key}={value}" for key, value in member_env.items())
+        error.hint = f"to restore quorum, start etcd on that machine with this member env: {variables}"
         return error
-    error = ClusterUnreachable(f"{told}. {'; '.join(f'{m.label}: {silent[m.id]}' for m in away)}")
-    lives = next((m for m in voters if m.id not in silent and m.client_urls), None)
-    first = "look on the machines of these voters: they may run, out of this worker's reach. If they are down,"
-    error.hint = f"{first} start them again, with their data. If that is lost, restore a snapshot"
-    if lives:
-        save = f"`etcdctl --endpoints={lives.client_urls[0]} snapshot save etcd.db`"
-        error.hint = (
-            f"{first} start them again, with their data. If that is lost, {lives.name} lives and has the data. Save it "
-            f"now with {save}. The runbook says how a cluster starts from it"
+
+    causes = "; ".join(f"{m.name or m.label} is unresponsive ({unresponsive[m.id]})" for m in unresponsive_voters)
+    error = ClusterUnreachable(f"{summary}; {causes}")
+    recovery = "restore a snapshot"
+    if survivor := next((m for m in voters if m.id not in unresponsive and m.client_urls), None):
+        recovery = (
+            f"save the copy on {survivor.name} now with `etcdctl --endpoints={survivor.client_urls[0]} snapshot save "
+            "etcd.db`, then follow the runbook to recover the cluster from it"
         )
+    error.hint = (
+        "check the machines of these voters, which may be running but unreachable from this worker. If they are down, "
+        f"restart them with their existing data. If their data is lost, {recovery}"
+    )
     return error

@@ -1,7 +1,8 @@
-"""The judgements of a removal."""
+"""The rules for the steps of a removal: moving leadership, removing the member, and verifying the removal."""
 
 from __future__ import annotations
 
+from memberflow.membership.codes import Code
 from memberflow.membership.failure_tolerance import (
     describe_disconnected_peers,
     failure_tolerance,
@@ -16,120 +17,130 @@ from memberflow.membership.verdicts import (
     StepContext,
     Verdict,
     Wait,
-    became_voter,
     describe_unhealthy_voters,
+    format_voter_count,
     hint_for_down_voters,
+    refuse_promoted_learner,
     refuse_zombie,
     wait_if_unstable,
 )
 
 
 def evaluate_removal(status: ClusterStatus, context: StepContext) -> Verdict:
-    """May the member be removed? Done when it is gone. Refused where the cluster would not be safe enough."""
+    """Decide whether the member can be removed. Return Done if it is gone, and Refuse if removing it is unsafe."""
     target = status.member(context.member_id)
     if target is None:
         return Done()
     if target.is_zombie:
         return refuse_zombie(target)
     if context.is_learner and not target.is_learner:
-        return became_voter(target)
-    if not target.is_learner and (refused := _judge_safety(status, target, context)):
-        return refused
+        return refuse_promoted_learner(target)
+    if not target.is_learner and (refusal := _evaluate_voter_removal(status, target, context)):
+        return refusal
     if status.leader == target.id:
-        return Refuse(f"member {target.label} leads, so leadership is moved first", code=Failure.STILL_LEADER)
+        return Refuse(f"{target.label} is the leader, so leadership must be moved first", code=Failure.STILL_LEADER)
     return wait_if_unstable(status) or Ready()
 
 
-def _judge_safety(status: ClusterStatus, target: Member, context: StepContext) -> Refuse | None:
-    voters = len(status.voters)
-    if voters == 1:
-        return Refuse(f"{target.label} is the last voter: without it there is no cluster", code=Failure.LAST_VOTER)
+def _evaluate_voter_removal(status: ClusterStatus, target: Member, context: StepContext) -> Refuse | None:
+    """Refuse to remove a voter if that would endanger the cluster or violate its policy."""
+    name, remaining, min_voters = target.name or target.id, len(status.voters) - 1, context.policy.min_voters
+    if remaining == 0:
+        return Refuse(f"cannot remove {name}: it is the last voter", code=Failure.LAST_VOTER)
     corrupt = status.corrupt
     if corrupt and target.id not in corrupt and not context.force:
         return Refuse(
-            f"a CORRUPT alarm is active on {', '.join(corrupt)}, and the member to be removed is {target.label}",
-            "remove the corrupt member first (--force skips this check)",
+            f"cannot remove {name}: a CORRUPT alarm is active on {', '.join(corrupt)}",
+            "remove the corrupt member first, or use --force to skip this check",
             Failure.CORRUPT_ALARM,
         )
-    lives = target not in status.down_voters
-    operation = "may live" if target.id in status.unknown_voters else "lives"
-    # A replacement leaves as many voters as there were.
+    may_be_running = target not in status.down_voters
+    violates_min_voters = remaining < min_voters and not context.force
+    # A replacement ends with as many voters as it started with.
     is_replaced = context.is_replacement_pending or status.votes(context.successor)
-    if not is_replaced and voters - 1 < context.policy.min_voters and not context.force:
-        join = ", or join another member first" if lives else ""  # etcd may refuse an add while a voter is down
+    if violates_min_voters and not is_replaced:
+        # Suggest a join only if the member is running, because etcd may reject MemberAdd while a voter is down.
+        join_hint = ", or add another member first" if may_be_running else ""
         return Refuse(
-            f"{voters} voters would become {voters - 1}, and min_voters is {context.policy.min_voters}",
-            f"`memberflow replace {context.cluster} {target.name or target.id} NAME --peer-url URL`{join}. "
-            f"`memberflow remove {context.cluster} {target.name or target.id} --force` skips this check",
+            f"cannot remove {name}: {format_voter_count(remaining)} would remain, and min_voters is {min_voters}",
+            f"replace it instead with `memberflow replace {context.cluster} {name} NAME --peer-url URL`{join_hint}. "
+            f"To skip this check, run `memberflow remove {context.cluster} {name} --force`",
             Failure.TOO_FEW_VOTERS,
         )
-    other = "" if target.id in corrupt else ", or give the new member a name and peer URLs of its own"
-    if context.is_replacement_pending and lives and voters - 1 < context.policy.min_voters and not context.force:
+    if violates_min_voters and context.is_replacement_pending and may_be_running:
+        state = "may still be running" if target.id in status.unknown_voters else "is still running"
+        add_first_hint = "" if target.id in corrupt else ", or give the new member its own name and peer URLs"
         return Refuse(
-            f"{target.label} {operation} and would leave first: {voters} voters would be {voters - 1} until the new member "
-            f"votes, and min_voters is {context.policy.min_voters}",
-            f"stop the old one first{other} (--force skips this check)",
+            f"cannot remove {name} first: it {state}, {format_voter_count(remaining)} would remain until the new "
+            f"member is promoted, and min_voters is {min_voters}",
+            f"stop the old member first{add_first_hint}. To skip this check, use --force",
             Failure.TOO_FEW_VOTERS,
         )
-    return _judge_spare(status, target, context) if status.leader else None
+    return _evaluate_failure_tolerance(status, target, context) if status.leader else None
 
 
-def _judge_spare(status: ClusterStatus, target: Member, context: StepContext) -> Refuse | None:
-    then, now = status.without(target.id), status.without(context.successor)
-    # A member that may live counts as alive: without it the spare shrinks.
-    before, after = (
-        failure_tolerance(now.with_voter(target.id) if target.id in status.unknown_voters else now),
-        failure_tolerance(then),
-    )
-    # With min_voters below 3, the operator accepts that no voter may die.
-    if after >= 0 and (
-        context.force or keeps_failure_tolerance(before, then, wanted=int(context.policy.min_voters >= 3))
-    ):
+def _evaluate_failure_tolerance(status: ClusterStatus, target: Member, context: StepContext) -> Refuse | None:
+    """Refuse a removal that would lose quorum or, unless it is forced, lower the failure tolerance to 0."""
+    status_before, status_after = status.without(context.successor), status.without(target.id)
+    if target.id in status.unknown_voters:
+        # Assume that a member in an unknown state is running, so that removing it counts as a loss.
+        status_before = status_before.with_voter(target.id)
+    tolerance_before, tolerance_after = failure_tolerance(status_before), failure_tolerance(status_after)
+    # An operator who sets min_voters below 3 accepts a failure tolerance of 0.
+    required = int(context.policy.min_voters >= 3)
+    if tolerance_after >= 0 and (context.force or keeps_failure_tolerance(tolerance_before, status_after, required)):
         return None
-    others = "; ".join((describe_unhealthy_voters(then), *describe_disconnected_peers(then)))
-    arithmetic = f"{len(then.voters)} voters with {len(then.live_voters)} alive would spare {after} instead of {before}"
-    if after < 0:
+
+    name = target.name or target.id
+    voters_up = f"{len(status_after.live_voters)}/{len(status_after.voters)} voters up"
+    causes = (describe_unhealthy_voters(status_after), *describe_disconnected_peers(status_after))
+    details = "".join(f"; {cause}" for cause in causes if cause)
+    if tolerance_after < 0:
         return Refuse(
-            f"{arithmetic}: the cluster would lose its quorum, and {others}",
-            hint_for_down_voters(then, "start them again first"),
+            f"cannot remove {name}: the cluster would lose quorum, with {voters_up}{details}",
+            hint_for_down_voters(status_after, "restore the other voters first"),
             Failure.QUORUM_AT_RISK,
         )
-    way = "start or replace the voters that are down" if then.down_voters else "join another member"
+    remedy = "restart or replace the voters that are down" if status_after.down_voters else "add another member"
     return Refuse(
-        f"{arithmetic}: no other voter could die any more, and {others}",
-        hint_for_down_voters(then, f"{way} first (--force skips this check)"),
+        f"cannot remove {name}: the failure tolerance would drop from {tolerance_before} to {tolerance_after}, "
+        f"with {voters_up}{details}",
+        hint_for_down_voters(status_after, f"{remedy} first, or use --force to skip this check"),
         Failure.QUORUM_AT_RISK,
     )
 
 
 def evaluate_move_leader(status: ClusterStatus, context: StepContext) -> Verdict:
-    """Does another member lead? Ready when another member could."""
+    """Decide whether leadership can be moved away from the old member. Return Done if it is not the leader."""
     target = status.member(context.member_id)
     if target is None:
         return Done()
-    # A leader whose removal was sent is not asked for its status. It can hand over its leadership all the same.
+    # Once MemberRemove has been sent for the leader, status checks skip it, so it appears unresponsive. It can still
+    # transfer its leadership.
     is_avoided = status.leader == target.id and target.id in context.avoid
-    if not is_avoided and (not_now := wait_if_unstable(status)):
-        return not_now
+    if not is_avoided and (wait := wait_if_unstable(status)):
+        return wait
     if status.leader != target.id:
         return Done()
     if transferee(status, context) is None:
-        return Wait(f"no other voter could lead: {describe_unhealthy_voters(status)}")
+        message = "; ".join(filter(None, ("no other voter can take over as leader", describe_unhealthy_voters(status))))
+        return Wait(message, code=Code.NO_TRANSFEREE)
     return Ready()
 
 
 def transferee(status: ClusterStatus, context: StepContext) -> Member | None:
     """
-    The healthy voter that is most caught up, never a learner, a member with corrupt data, or out of our reach.
+    Return the most up-to-date healthy voter to transfer leadership to, or None if there is none.
 
-    The voter that this same change made comes last. All its links are young, and a leader whose links are younger
-    than 5 s refuses the removal (etcd's HealthInterval).
+    Learners, corrupt members and members that this worker cannot reach are never chosen. The voter that this change
+    has just promoted is the last choice: all of its peer connections are new, and a leader rejects MemberRemove until
+    its connections are 5 s old (etcd's HealthInterval).
     """
 
     def preference(member: Member) -> tuple[bool, int]:
-        raft = status.progress.get(member.id)
-        position = raft.match if raft else status.statuses[member.id].applied_index
-        return not set(member.peer_urls) & set(context.peer_urls), position
+        progress = status.progress.get(member.id)
+        log_index = progress.match if progress else status.statuses[member.id].applied_index
+        return not set(member.peer_urls) & set(context.peer_urls), log_index
 
     candidates = [m for m in status.live_voters if m.id in status.statuses and m.id not in status.corrupt]
     candidates = [m for m in candidates if m.id != context.member_id]
@@ -137,7 +148,7 @@ def transferee(status: ClusterStatus, context: StepContext) -> Member | None:
 
 
 def evaluate_removal_verified(status: ClusterStatus, context: StepContext) -> Verdict:
-    """Is the member gone from every voter's list, with a leader, and a linearizable read answered?"""
+    """Return Done once the cluster has a leader and no voter's linearizable member list contains the member."""
     if status.member(context.member_id) is not None:
-        return Wait("the member list still shows the member")
+        return Wait("waiting for the member to disappear from the member list", code=Code.AWAITING_CONFIRMATION)
     return wait_if_unstable(status) or Done()

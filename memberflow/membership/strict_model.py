@@ -1,4 +1,4 @@
-"""Requests and tables whose keys a person or a program writes."""
+"""The base model for user-written input: requests and configuration tables."""
 
 from __future__ import annotations
 
@@ -9,25 +9,27 @@ from pydantic import BaseModel, ConfigDict, SerializerFunctionWrapHandler, model
 
 class StrictModel(BaseModel):
     """
-    Refuses an unknown key: it may be misspelt, or come from a newer version that this one can't follow.
+    An immutable model that rejects unknown keys, which may be typos or options that only a newer version supports.
 
-    A change may outlast a release, and a clusters file is seldom written anew. So a key that goes from
-    a model goes into its `gone`, and stays there for ever.
+    A running change can outlive a release, and clusters files are rarely rewritten. When you remove a field from a
+    model, add its key to `retired_keys` and keep it there permanently.
     """
 
     model_config = ConfigDict(frozen=True, extra="forbid")
 
-    #: Keys of earlier releases. They are read, and mean nothing any more.
-    gone: ClassVar[frozenset[str]] = frozenset()
+    #: Keys from earlier releases that are accepted and ignored.
+    retired_keys: ClassVar[frozenset[str]] = frozenset()
 
     @model_validator(mode="before")
     @classmethod
-    def _drop_gone(cls, given: Any) -> Any:
-        return {key: value for key, value in given.items() if key not in cls.gone} if isinstance(given, dict) else given
+    def _drop_retired_keys(cls, data: Any) -> Any:
+        if not isinstance(data, dict):
+            return data
+        return {key: value for key, value in data.items() if key not in cls.retired_keys}
 
     @model_serializer(mode="wrap")
-    def _without_defaults(self, dump: SerializerFunctionWrapHandler) -> dict[str, Any]:
-        """Leaves defaults out. A worker that does not know a newer key then refuses it only where it is used."""
+    def _omit_defaults(self, serialize: SerializerFunctionWrapHandler) -> dict[str, Any]:
+        """Omit default values, so that an older worker rejects a newer key only in requests that actually use it."""
         fields = type(self).model_fields
-        sent = {name: field.is_required() or getattr(self, name) != field.default for name, field in fields.items()}
-        return {name: value for name, value in dump(self).items() if sent[name]}
+        keep = {name: field.is_required() or getattr(self, name) != field.default for name, field in fields.items()}
+        return {name: value for name, value in serialize(self).items() if keep[name]}

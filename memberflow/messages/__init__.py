@@ -1,1 +1,1 @@
-"""The data that crosses Temporal: requests, outcomes, orders, turns, views. Pure data."""
+"""The payloads that pass through Temporal: requests, outcomes, activity inputs and results, and query results."""

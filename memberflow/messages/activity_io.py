@@ -1,4 +1,4 @@
-"""The arguments and results of activities."""
+"""The inputs and results of activities."""
 
 from __future__ import annotations
 
@@ -16,35 +16,35 @@ from memberflow.messages.requests import ChangeRequest, PlanRequest
 
 @dataclass(frozen=True)
 class InspectInput:
-    """A request for a look that is not judged."""
+    """The input for a status check that only reports the cluster's state, without evaluating a step."""
 
     cluster: str
 
 
 @dataclass(frozen=True)
 class StatusCheckResult:
-    """One look at a cluster, judged for the step for which it was made."""
+    """A cluster's status, with the verdict for the step that it was checked for."""
 
     status: ClusterStatus
     verdict: Verdict
-    #: The verdict on the confirmation of the step. None: it has none.
+    #: Whether all members confirm the step's effect. None if the step needs no confirmation.
     confirmed: Verdict | None = None
-    #: Oddities of the cluster at this moment, a sentence for each.
+    #: Warnings about the cluster's current state.
     warnings: tuple[Reason, ...] = ()
-    #: Settings of the new member that endanger the cluster once it votes.
+    #: Settings of the new member that would endanger the cluster once it is a voter.
     unfit: tuple[Check, ...] = ()
-    #: That step, by its activity. Empty: the question was whether every member confirms it.
+    #: The activity name of the step that `verdict` applies to. Empty if the check was for the step's confirmation.
     step: str = ""
 
 
 @dataclass(frozen=True)
 class PreflightInput:
-    """The preflight of a change: its request, and the knowledge of the change that asks."""
+    """The input for a preflight: the request, and what the change has learned so far."""
 
     plan: PlanRequest
     #: The workflow ID of the change.
     change: str
-    #: The cluster's ID and the client URLs of its voters, from an earlier look of the change.
+    #: The cluster ID and the voters' client URLs, from the change's previous status check.
     cluster_id: str = ""
     voter_urls: tuple[str, ...] = ()
     #: The ID of the new member, if the change already knows it.
@@ -71,45 +71,45 @@ class PreflightInput:
 
 @dataclass(frozen=True)
 class PreflightResult:
-    """The situation of a change before its next step."""
+    """The state of the cluster and the members involved, before the next step of a change."""
 
     status_check: StatusCheckResult
     lock: LockState
-    #: A refusal among them ends the change.
+    #: The preflight checks. If any of them is a refusal, the change ends.
     checks: tuple[Check, ...]
-    #: The member that leaves. None: it is not in the list, or no member leaves.
+    #: The member to remove. None if it is not in the member list, or if the change removes no member.
     old_member: Member | None = None
-    #: The ID of the member that an earlier run of this very change removed, where it is not in the list any more.
+    #: The ID of the old member, if an earlier run of the same change has already removed it.
     removed_id: str | None = None
-    #: The ID of the new voter that this change has brought in, or an earlier run of it. Empty: none.
+    #: The ID of the voter that this change, or an earlier run of it, has promoted. None if there is none.
     successor: str | None = None
-    #: The ID of the new member. Empty: it is not in the list, or no member joins.
+    #: The ID of the new member. None if it is not in the member list, or if the change adds no member.
     new_member_id: str | None = None
-    #: The new member's peer URLs, in the spelling of the cluster where one of its members has them.
+    #: The new member's peer URLs. If a member already has equivalent URLs, etcd's spelling of them is used.
     peer_urls: tuple[str, ...] = ()
-    #: Of a replace: whether the old member leaves before the new one joins.
+    #: Whether a replacement removes the old member before it adds the new one.
     remove_first: bool = False
 
     @property
     def is_voter(self) -> bool:
-        """Whether the new member votes already."""
+        """Whether the new member is already a voter."""
         return self.status_check.status.votes(self.new_member_id)
 
 
 @dataclass(frozen=True)
 class StepInput:
-    """A step that an activity watches, or acts on."""
+    """The input for an activity that checks, waits for or performs a step."""
 
-    #: By the name of its activity, see `membership.steps`.
+    #: The step's activity name (see `membership.steps`).
     step: str
     context: StepContext
-    #: The act is done, and the question is whether every member confirms it.
+    #: True if the mutation has taken effect, and the activity checks whether all members confirm it.
     confirming: bool = False
-    #: The values that the new member was given. A wait ends when they have become wrong before its start.
+    #: The member env that was published. A wait ends if it becomes outdated before the new member has started.
     member_env: MemberEnv | None = None
-    #: The ID of a foreign learner that is waited for, empty where there is none.
+    #: The ID of the foreign learner that the change is waiting for. Empty if there is none.
     foreign: str = ""
-    #: Client URLs of voters, from the last look of the change.
+    #: The voters' client URLs, from the change's last status check.
     voter_urls: tuple[str, ...] = ()
 
     @property
@@ -123,50 +123,58 @@ class StepInput:
 
 @dataclass(frozen=True)
 class InDoubtInput:
-    """The members that must be heard before no call of a change can take effect any more."""
+    """The input for waiting until the in-doubt requests of a change can no longer take effect."""
 
     cluster: str
-    #: The cluster's ID: answers of another cluster prove nothing.
+    #: The expected cluster ID. Responses from any other cluster are ignored.
     cluster_id: str
+    #: The members that may still hold a request.
     holders: tuple[Recipient, ...]
-    #: Seconds, from the moment that the activity was scheduled.
+    #: How long to wait, in seconds from when the activity was scheduled.
     timeout: float
-    #: The member that the change is about, for the log.
+    #: The member being added or removed, for logging.
     member: str = ""
-    #: Members and client URLs that are not asked for anything.
+    #: Member IDs and client URLs that must not be contacted.
     avoid: tuple[str, ...] = ()
-    #: Client URLs of voters, from the last look of the change.
+    #: The voters' client URLs, from the change's last status check.
     voter_urls: tuple[str, ...] = ()
 
 
 Applied = Literal["yes", "no", "maybe"]
-#: The empty reason of a call that went through.
+#: The reason of a mutation that succeeded.
 NO_ERROR = Reason("")
 
 
 @dataclass(frozen=True)
 class MutationResult:
     """
-    An act's report of its one call.
+    The result of a mutation activity, which sends at most one request.
 
-    The reason decides how long to pause and which message a person gets. The next act is decided by looking.
+    `reason` determines only the backoff and the message shown. A status check always decides whether to send the next
+    mutation.
     """
 
     sent: bool
-    #: "yes" (etcd said so, or the list shows it), "no" (not sent, or certainly refused), "maybe".
+    #: "yes" if etcd's response or the member list shows the effect, "no" if the request was not sent or was definitely
+    #: rejected, and "maybe" otherwise.
     applied: Applied
-    #: Why nothing was sent, or the error that came back.
+    #: Why the request was not sent, or the error that etcd returned.
     reason: Reason = NO_ERROR
-    #: Nothing was sent because the change does not have the turn.
+    #: True if the request was not sent because the change does not hold the cluster lock.
     lock_lost: bool = False
-    #: The effect was seen before an answer came.
+    #: True if the effect was observed before any response arrived.
     response_lost: bool = False
-    #: ID of the member that was sent the call, empty when nothing was sent.
+    #: The ID of the member that the request was sent to. Empty if it was not sent.
     sent_to: str = ""
-    #: Of an add: the ID of the new member, by etcd's answer.
+    #: The ID of the new member, from the MemberAdd response. Empty for other requests.
     member_id: str = ""
-    #: The look after the call. None: there was no call, or that look failed.
+    #: The status check that followed the request. None if no request was sent or the check failed.
     status_check: StatusCheckResult | None = None
+
+    @property
+    def is_ambiguous(self) -> bool:
+        """Whether the request was sent and got no response that says if it took effect."""
+        return self.response_lost or self.applied == "maybe"
 
     @property
     def effect_observed(self) -> bool:
@@ -174,4 +182,5 @@ class MutationResult:
 
 
 def not_sent(reason: str, *, lock_lost: bool = False) -> MutationResult:
+    """Return the result of a mutation whose request was never sent."""
     return MutationResult(sent=False, applied="no", reason=Reason(reason, code="NotSent"), lock_lost=lock_lost)

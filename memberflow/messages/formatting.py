@@ -1,4 +1,4 @@
-"""Requests and cancels as text, for a person."""
+"""Format requests and cancellation reasons for display."""
 
 from __future__ import annotations
 
@@ -6,23 +6,23 @@ from typing import Any
 
 from memberflow.messages.requests import Request
 
-#: Two requests for the same change may differ in these fields.
+#: Fields that are ignored when deciding whether two requests describe the same change.
 NOT_COMPARED = {"cluster", "requested_by"}
 
 
 def format_request_fields(request: Request) -> str:
-    """The fields of the request that have a value, except cluster and requester."""
-    given = request.model_dump(exclude=NOT_COMPARED)
-    return ", ".join(f"{key} {format_value(getattr(request, key))}" for key in given)
+    """Format the request's required and non-default fields, except for the cluster and the requester."""
+    fields = request.model_dump(exclude=NOT_COMPARED)
+    return ", ".join(f"{key} {format_value(getattr(request, key))}" for key in fields)
 
 
 def static_details(request: Request) -> str:
-    """The request, and who asked, for Temporal's UI."""
+    """Return the workflow's static details for the Temporal UI: the request and the requester."""
     return f"{format_request_fields(request)}\n\nRequested by {request.requested_by}"
 
 
 def format_value(value: Any) -> str:
-    """The value of a field."""
+    """Format the value of a request field."""
     if isinstance(value, list | tuple):
         return " ".join(map(str, value))
     if isinstance(value, bool):
@@ -31,5 +31,5 @@ def format_value(value: Any) -> str:
 
 
 def strip_cancel_prefix(cause: str) -> str:
-    """The reason of a cancel. Where a workflow cancels another one, Temporal puts its own words before it."""
+    """Return a cancellation reason without the prefix that Temporal adds when one workflow cancels another."""
     return cause.partition(" with reason: ")[2] or cause

@@ -1,4 +1,4 @@
-"""The answers to `memberflow status` and `memberflow doctor`."""
+"""The results behind `memberflow status` and `memberflow doctor`."""
 
 from __future__ import annotations
 
@@ -11,54 +11,54 @@ from memberflow.messages.lock import LockState
 
 @dataclass(frozen=True)
 class Inspection:
-    """One look at a cluster, and whose turn it is."""
+    """The status of a cluster and of its lock."""
 
     cluster: str
     status: ClusterStatus
     lock: LockState
-    #: Oddities of the certificates and of the configured endpoints.
+    #: Warnings about certificates and the configured endpoints.
     warnings: tuple[Reason, ...] = ()
 
 
 @dataclass(frozen=True)
 class Reachability:
-    """Whether a worker reaches a cluster."""
+    """The result of a worker's attempt to connect to a cluster."""
 
     cluster: str
-    #: The queue of its activities, empty where the clusters file does not name it, because the table is wrong.
+    #: The task queue for the cluster's activities. Empty if the cluster's configuration is invalid.
     task_queue: str
-    #: The number of members. 0 where it was not reached.
+    #: The number of members. 0 if the cluster is unreachable.
     members: int = 0
-    #: The ID of the leader. Empty where none is known.
+    #: The leader's ID. Empty if unknown.
     leader: str = ""
-    #: Why the cluster is not reached. None: it is.
+    #: Why the cluster is unreachable. None if it is reachable.
     problem: Reason | None = None
-    #: The ID of the etcd cluster, in hex, empty where it was not reached.
+    #: The etcd cluster ID, in hex. Empty if the cluster is unreachable.
     cluster_id: str = ""
-    #: The client URLs that the clusters file has of it.
+    #: The client URLs configured in the clusters file.
     endpoints: tuple[str, ...] = ()
-    #: Oddities of a cluster that is reached.
+    #: Warnings about a reachable cluster.
     warnings: tuple[Reason, ...] = ()
-    #: Days until the first of the worker's certificates for it expires. None where it has none.
+    #: Days until the first of the worker's certificates for this cluster expires. None if there are no certificates.
     certificate_days: float | None = None
 
 
 @dataclass(frozen=True)
 class CredentialFindings:
-    """A worker's findings about the certificate, key and password files of a cluster."""
+    """The result of a worker's check of a cluster's certificate, key and password files."""
 
     warnings: tuple[Reason, ...] = ()
-    #: Days until the first certificate expires. None without certificates.
+    #: Days until the first certificate expires. None if there are no certificates.
     certificate_days: float | None = None
 
 
 @dataclass(frozen=True)
 class ClusterList:
-    """The clusters that the workers of the workflow queue know."""
+    """The clusters configured on the workers that poll the workflow task queue."""
 
-    #: In the order of the clusters file. Empty where it cannot be read.
+    #: The clusters, in the order of the clusters file. Empty if the file cannot be read.
     clusters: tuple[Reachability, ...] = ()
-    #: Why their clusters file cannot be read, empty when it can.
+    #: Why the clusters file cannot be read. Empty if it can.
     problem: str = ""
-    #: Seconds since 1970 by Temporal's clock, when a worker began to answer.
+    #: When a worker started to handle the request, as a Unix time on the Temporal server's clock.
     asked: float = 0.0

@@ -1,23 +1,24 @@
-"""The turn of a cluster: the change that may act on it now."""
+"""Payloads and deadlines for the cluster lock, which lets only one change at a time mutate a cluster."""
 
 from __future__ import annotations
 
 from dataclasses import dataclass
 
-# Seconds. An act sends its call within the first limit or never. That call ends within the second.
+#: A mutation activity sends its request within this many seconds, or not at all.
 SEND_DEADLINE = 8.0
+#: The deadline of that request, in seconds.
 REQUEST_DEADLINE = 10.0
-# After so many seconds, no act of a change that is gone can still reach etcd.
+#: This many seconds after a change is terminated, none of its mutations can reach etcd anymore.
 MUTATION_DEADLINE = SEND_DEADLINE + REQUEST_DEADLINE
 
 
 @dataclass(frozen=True)
 class LockState:
-    """Whose turn it is."""
+    """The state of a cluster lock."""
 
-    #: The workflow ID of the change that has the turn. Empty: none has it.
+    #: The workflow ID of the change that holds the lock. None if no change holds it.
     holder: str | None = None
-    #: The last holder, or its turn, was ended from outside. So a call of it may still arrive.
+    #: True if the last holder or its lock was ended externally, so one of its requests may still reach etcd.
     in_grace_period: bool = False
 
     @property
@@ -27,7 +28,7 @@ class LockState:
 
 @dataclass(frozen=True)
 class ChangeRun:
-    """One run of a change."""
+    """Identifies one workflow run of a change."""
 
     workflow_id: str
     run_id: str
@@ -35,11 +36,11 @@ class ChangeRun:
 
 @dataclass(frozen=True, order=True)
 class LockWaiter:
-    """A change that waits for the turn of its cluster. They are sorted by the time since when they wait."""
+    """A change that is queued for the cluster lock. Waiters sort by the time at which they were queued."""
 
-    #: Seconds since the epoch.
+    #: When the change was queued, as a Unix time in seconds.
     since: float
     cluster: str
     workflow_id: str
-    #: The run of the turn that the change has left. It may take a moment to close.
+    #: The run ID of the lock workflow that this change last released. That run may not have closed yet.
     released_run_id: str | None = None

@@ -1,4 +1,4 @@
-"""Pydantic's errors in words that name the field and the fix."""
+"""Format Pydantic validation errors as short messages that name the field and what is expected."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from pydantic import ValidationError
 
 from memberflow.membership.escaping import escape_control_chars
 
-_WORDS = {
+_MESSAGE_BY_ERROR_TYPE = {
     "extra_forbidden": "unknown key",
     "missing": "is required",
     "tuple_type": "should be a list",
@@ -19,34 +19,37 @@ _WORDS = {
     "too_short": "should have at least one item",
 }
 
-# A caller chooses how many errors there are, and how long the names of unknown keys. Temporal takes no failure of
-# megabytes, so a change with such a request would never end.
-_MOST_ERRORS = 5
-_LONGEST = 300
+# The caller controls the number of errors and the length of unknown keys. Temporal rejects a failure that is megabytes
+# in size, so without these limits a change with such a request could never finish.
+_MAX_ERRORS = 5
+_MAX_TEXT_LENGTH = 300
 
 
-def format_validation_error(error: ValidationError, known: Mapping[str, str] = MappingProxyType({})) -> str:
+def format_validation_error(error: ValidationError, known_keys: Mapping[str, str] = MappingProxyType({})) -> str:
     """
-    The first errors of a failed validation as `field: expectation`, separated by semicolons.
+    Format the first few validation errors as `field: message`, separated by semicolons.
 
-    `known`: the place of each known key, by its name. An unknown key that is like one of them gets it as a hint.
+    `known_keys` maps each valid key to its full path. If an unknown key resembles one of them, that path is suggested.
     """
-    items = error.errors(include_url=False, include_input=False)
-    # A wrong item makes its list too short as well. The item's own error says all.
-    inner = {item["loc"][:-1] for item in items}
-    told = [i for i in items if not (i["type"] == "too_short" and i["loc"] in inner)]
-    shown = [_one(item["loc"], item["type"], item["msg"], known) for item in told[:_MOST_ERRORS]]
-    more = [f"and {len(told) - _MOST_ERRORS} more"] if len(told) > _MOST_ERRORS else []
-    return "; ".join([*shown, *more])
+    errors = error.errors(include_url=False, include_input=False)
+    # An invalid item also makes its list too short. Report only the item's own error.
+    parent_locations = {e["loc"][:-1] for e in errors}
+    relevant = [e for e in errors if not (e["type"] == "too_short" and e["loc"] in parent_locations)]
+    messages = [_format_error(e["loc"], e["type"], e["msg"], known_keys) for e in relevant[:_MAX_ERRORS]]
+    if len(relevant) > _MAX_ERRORS:
+        messages.append(f"and {len(relevant) - _MAX_ERRORS} more")
+    return "; ".join(messages)
 
 
-def _one(location: tuple[int | str, ...], kind: str, message: str, known: Mapping[str, str]) -> str:
+def _format_error(location: tuple[int | str, ...], error_type: str, message: str, known_keys: Mapping[str, str]) -> str:
     field = "".join(f"[{part}]" if isinstance(part, int) else f".{part}" for part in location if part != "[key]")
-    text = _shortened(_WORDS.get(kind, message.removeprefix("Value error, ")))
-    if kind == "extra_forbidden" and (like := get_close_matches(str(location[-1])[:_LONGEST], known, 1)):
-        text += f" (did you mean {known[like[0]]}?)"
-    return f"{_shortened(escape_control_chars(field.lstrip('.')))}: {text}" if field else text
+    text = _truncate(_MESSAGE_BY_ERROR_TYPE.get(error_type, message.removeprefix("Value error, ")))
+    if error_type == "extra_forbidden" and (
+        matches := get_close_matches(str(location[-1])[:_MAX_TEXT_LENGTH], known_keys, 1)
+    ):
+        text += f" (did you mean {known_keys[matches[0]]}?)"
+    return f"{_truncate(escape_control_chars(field.lstrip('.')))}: {text}" if field else text
 
 
-def _shortened(text: str) -> str:
-    return text if len(text) <= _LONGEST else f"{text[:_LONGEST]}…"
+def _truncate(text: str) -> str:
+    return text if len(text) <= _MAX_TEXT_LENGTH else f"{text[:_MAX_TEXT_LENGTH]}…"

@@ -1,1 +1,1 @@
-"""The interface of a worker for monitoring systems: its metrics, and whether it works."""
+"""A worker's Prometheus metrics and its liveness and readiness probes."""

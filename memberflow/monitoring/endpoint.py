@@ -1,4 +1,4 @@
-"""The HTTP endpoint of a worker: `/metrics`, `/healthz` and `/readyz`."""
+"""A minimal HTTP server for a worker's `/metrics`, `/healthz` and `/readyz`."""
 
 from __future__ import annotations
 
@@ -10,34 +10,34 @@ from http import HTTPStatus
 
 from memberflow.client.errors import UNAVAILABLE, CommandError
 
-#: The answer to a path: the text, and whether all is well.
-Answer = Callable[[], Coroutine[None, None, tuple[str, bool]]]
+#: Handles a request for one path. Returns the response body, and True for status 200 or False for 503.
+Handler = Callable[[], Coroutine[None, None, tuple[str, bool]]]
 
-# Seconds from the connection to the last byte of its answer.
+# Seconds from accepting a connection to writing the last byte of its response.
 _PATIENCE = 15.0
-# Each client is an open file, and the worker needs others for Temporal and etcd.
+# Each client uses a file descriptor, and the worker needs enough of them for Temporal and etcd.
 _MAX_CLIENTS = 32
 
 
 @asynccontextmanager
-async def serving(address: tuple[str, int], answers: dict[str, Answer]) -> AsyncIterator[None]:
+async def serving(address: tuple[str, int], handlers: dict[str, Handler]) -> AsyncIterator[None]:
     """
-    Answers HTTP requests until the block ends, on the event loop of this call. A loop that stands still answers none.
+    Serve HTTP on the current event loop for the duration of the block, so that a blocked loop fails the probes.
 
-    Where too many clients are connected, the first of them loses its connection. Raises CommandError with
-    UNAVAILABLE when the address cannot be listened at.
+    When too many clients are connected, the oldest connection is dropped. Raises CommandError with UNAVAILABLE if the
+    address cannot be bound.
     """
     clients: dict[StreamWriter, None] = {}
 
     async def serve(reader: StreamReader, writer: StreamWriter) -> None:
         if len(clients) >= _MAX_CLIENTS:
-            first = next(iter(clients))
-            del clients[first]
-            first.transport.abort()
+            oldest = next(iter(clients))
+            del clients[oldest]
+            oldest.transport.abort()
         clients[writer] = None
-        with suppress(TimeoutError, OSError, ValueError, IndexError):  # it went away, or spoke no HTTP
+        with suppress(TimeoutError, OSError, ValueError, IndexError):  # disconnected, or not HTTP
             async with asyncio.timeout(_PATIENCE):
-                await _answer(reader, writer, answers)
+                await _handle_request(reader, writer, handlers)
         clients.pop(writer, None)
         writer.close()
 
@@ -45,26 +45,27 @@ async def serving(address: tuple[str, int], answers: dict[str, Answer]) -> Async
     try:
         server = await asyncio.start_server(serve, host, port)
     except OSError as error:
-        # At a boot, the address may come later than the worker. So it is started again.
-        message = f"cannot listen at {host}:{port} for the metrics: {error.strerror or error}"
-        raise CommandError(UNAVAILABLE, message, "change --metrics or MEMBERFLOW_METRICS") from error
+        # During boot, the address may be assigned after the worker starts. UNAVAILABLE gets the worker restarted.
+        message = f"cannot serve metrics on {host}:{port}: {error.strerror or error}"
+        hint = "set a different address with --metrics or MEMBERFLOW_METRICS"
+        raise CommandError(UNAVAILABLE, message, hint) from error
     try:
         yield
     finally:
         server.close()
 
 
-async def _answer(reader: StreamReader, writer: StreamWriter, answers: dict[str, Answer]) -> None:
+async def _handle_request(reader: StreamReader, writer: StreamWriter, handlers: dict[str, Handler]) -> None:
     path = (await reader.readline()).decode().split()[1].partition("?")[0]
     while (await reader.readline()).strip():
-        pass  # the headers say nothing that matters here
-    status, text = HTTPStatus.NOT_FOUND, f"there are {', '.join(answers)}\n"
-    if answer := answers.get(path):
+        pass  # skip the headers
+    status, text = HTTPStatus.NOT_FOUND, f"not found; available paths: {', '.join(handlers)}\n"
+    if handler := handlers.get(path):
         try:
-            text, is_well = await answer()
-        except Exception as error:  # noqa: BLE001  (a probe must be answered, whatever went wrong)
-            text, is_well = f"no answer: {type(error).__name__}\n", False
-        status = HTTPStatus.OK if is_well else HTTPStatus.SERVICE_UNAVAILABLE
+            text, is_ok = await handler()
+        except Exception as error:  # noqa: BLE001  (a probe must always get a response)
+            text, is_ok = f"internal error: {type(error).__name__}\n", False
+        status = HTTPStatus.OK if is_ok else HTTPStatus.SERVICE_UNAVAILABLE
     body = text.encode()
     head = [f"HTTP/1.1 {status.value} {status.phrase}", "Content-Type: text/plain; version=0.0.4; charset=utf-8"]
     head += [f"Content-Length: {len(body)}", "Connection: close", "", ""]

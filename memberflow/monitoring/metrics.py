@@ -1,8 +1,8 @@
 """
-The metrics of a worker, in Prometheus' text format, and whether it can do its work.
+A worker's Prometheus metrics and its health probes.
 
-Temporal's exporter holds them all: the SDK's own, the counter of changes, and the gauges that this
-worker measures. It listens on the loopback interface, and the worker's endpoint passes its text on.
+Temporal's exporter holds all the metrics: the SDK's own, the counter of changes, and the gauges that this worker
+samples. The exporter listens on the loopback interface, and the worker's HTTP endpoint proxies it.
 """
 
 from __future__ import annotations
@@ -23,38 +23,38 @@ from memberflow.client.errors import is_not_allowed, summarize_rpc_error
 from memberflow.clusters import ClustersFile
 from memberflow.membership.model import Member
 from memberflow.monitoring.endpoint import serving
-from memberflow.monitoring.gauges import Gauge, OpenChanges, ServedClusters
+from memberflow.monitoring.gauges import ClusterGauges, Gauge, OpenChangeGauges
 
 _log = logging.getLogger("memberflow.metrics")
 
-# Seconds between two measurements, until a probe has its answer, and until Temporal's exporter has answered.
-_EVERY = 5.0
-_ANSWERS_WITHIN = 3.0
-_PATIENCE = 4.0
+# In seconds.
+_SAMPLE_INTERVAL = 5.0
+_READINESS_TIMEOUT = 3.0
+_EXPORTER_TIMEOUT = 4.0
 
-_OPENER = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+_NO_PROXY_OPENER = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 
 
 def new_exporter() -> PrometheusConfig:
-    """Temporal's exporter, on a free port of the loopback interface."""
-    with socket.socket() as free:
-        free.bind(("127.0.0.1", 0))
-        port = free.getsockname()[1]
+    """Return a configuration for Temporal's Prometheus exporter that uses a free loopback port."""
+    with socket.socket() as probe:
+        probe.bind(("127.0.0.1", 0))
+        port = probe.getsockname()[1]
     return PrometheusConfig(
         bind_address=f"127.0.0.1:{port}", counters_total_suffix=True, unit_suffix=True, durations_as_seconds=True
     )
 
 
-async def _measure(*parts: Callable[[], Awaitable[None]]) -> None:
-    """Measures the gauges again and again. A part that fails ends no other part."""
-    problem = ""
+async def _sample_forever(*samplers: Callable[[], Awaitable[None]]) -> None:
+    """Run the samplers periodically. A failing sampler does not affect the others, and its error is logged once."""
+    previous_errors = ""
     while True:
-        results = await asyncio.gather(*(part() for part in parts), return_exceptions=True)
-        told = "; ".join(f"{type(e).__name__}: {e}" for e in results if isinstance(e, Exception))
-        if told and told != problem:
-            _log.warning("the metrics could not be measured: %s", told)
-        problem = told
-        await asyncio.sleep(_EVERY)
+        results = await asyncio.gather(*(sample() for sample in samplers), return_exceptions=True)
+        errors = "; ".join(f"{type(e).__name__}: {e}" for e in results if isinstance(e, Exception))
+        if errors and errors != previous_errors:
+            _log.warning("failed to collect metrics: %s", errors)
+        previous_errors = errors
+        await asyncio.sleep(_SAMPLE_INTERVAL)
 
 
 @asynccontextmanager
@@ -63,66 +63,72 @@ async def serve_metrics(
     exporter: PrometheusConfig | None,
     client: Client,
     clusters: ClustersFile,
-    serves: Collection[str],
-    members_of: Callable[[str], Collection[Member]],
+    served_queues: Collection[str],
+    list_members: Callable[[str], Collection[Member]],
 ) -> AsyncIterator[None]:
     """
-    Shows metrics and health of a worker at this address until the block ends. None: nothing is shown.
+    Serve the worker's metrics and health probes for the duration of the block. Do nothing if `address` is None.
 
-    `members_of`: see `ServedClusters`.
+    `list_members` is passed to `ClusterGauges`.
     """
     if address is None or exporter is None:
         yield
         return
     runtime = client.service_client.config.runtime
-    assert runtime, "made by this worker"
+    assert runtime, "a worker always connects with its own runtime"
     meter = runtime.metric_meter
-    served = ServedClusters(clusters, serves, meter, members_of)
-    ready = Gauge(meter, "memberflow_ready", "1: connected to Temporal and polling. 0: not.", "task_queue")
+    cluster_gauges = ClusterGauges(clusters, served_queues, meter, list_members)
+    ready = Gauge(
+        meter, "memberflow_ready", "1 if the worker is connected to Temporal and polling, otherwise 0.", "task_queue"
+    )
 
     async def measure_ready() -> None:
-        is_ready = float(not await readiness_problem(client, serves))
-        ready.show({(queue,): is_ready for queue in serves})
+        is_ready = float(await readiness_problem(client, served_queues) is None)
+        ready.publish({(queue,): is_ready for queue in served_queues})
 
     async def metrics() -> tuple[str, bool]:
-        return await asyncio.to_thread(_exported, f"http://{exporter.bind_address}/metrics"), True
+        return await asyncio.to_thread(_scrape_exporter, f"http://{exporter.bind_address}/metrics"), True
 
     async def healthz() -> tuple[str, bool]:
         return "ok\n", True
 
     async def readyz() -> tuple[str, bool]:
-        why = await readiness_problem(client, serves)
-        return f"{why or 'ok'}\n", not why
+        problem = await readiness_problem(client, served_queues)
+        return f"{problem or 'ok'}\n", problem is None
 
-    measuring = asyncio.create_task(
-        _measure(measure_ready, OpenChanges(client, clusters, meter).measure, lambda: asyncio.to_thread(served.measure))
+    sampling = asyncio.create_task(
+        _sample_forever(
+            measure_ready,
+            OpenChangeGauges(client, clusters, meter).measure,
+            lambda: asyncio.to_thread(cluster_gauges.measure),
+        )
     )
     try:
         async with serving(address, {"/metrics": metrics, "/healthz": healthz, "/readyz": readyz}):
             yield
     finally:
-        measuring.cancel()
+        sampling.cancel()
 
 
-def _exported(url: str) -> str:
-    with _OPENER.open(url, timeout=_PATIENCE) as answer:
-        return str(answer.read().decode())
+def _scrape_exporter(url: str) -> str:
+    with _NO_PROXY_OPENER.open(url, timeout=_EXPORTER_TIMEOUT) as response:
+        return str(response.read().decode())
 
 
-async def readiness_problem(client: Client, serves: Collection[str]) -> str:
+async def readiness_problem(client: Client, served_queues: Collection[str]) -> str | None:
     """
-    Why Temporal does not answer this worker, or has not seen it poll a queue that it serves. Empty: it is ready.
+    Return problem the worker is not ready, or None if Temporal lists it as a poller of every queue that it serves.
 
-    A worker that may not ask about its queues counts as ready.
+    A worker that lacks permission to describe its task queues counts as ready.
     """
     try:
-        async with asyncio.timeout(_ANSWERS_WITHIN):
-            for queue in serves:
+        async with asyncio.timeout(_READINESS_TIMEOUT):
+            for queue in served_queues:
                 if client.identity not in await recent_pollers(client, queue, ACTIVITY_TASKS):
-                    return f"Temporal has not seen this worker poll the task queue {queue!r} yet"
+                    return f"Temporal does not list this worker as a poller of task queue {queue!r} yet"
     except TimeoutError:
-        return f"Temporal has not answered within {_ANSWERS_WITHIN:.0f} s"
+        return f"Temporal did not respond within {_READINESS_TIMEOUT:.0f}s"
     except RPCError as error:
         if not is_not_allowed(error):
-            return f"Temporal does not answer: {summarize_rpc_error(error)}"
-    return ""
+            return f"Temporal is unavailable: {summarize_rpc_error(error)}"
+    return None

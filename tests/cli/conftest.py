@@ -1,15 +1,15 @@
-"""Fixtures only."""
+"""Fixtures for the CLI tests."""
 
 from __future__ import annotations
 
 import pytest
-from own import Own
+from dedicated_worker import DedicatedWorker
 
 
 @pytest.fixture
-def own(lab, tmp_path):
-    """A worker of the test's own, on a task queue of its own, that the test may kill."""
-    own = Own(lab, tmp_path)
-    own.start()
-    yield own
-    own.stop()
+def dedicated(harness, tmp_path):
+    """Start a worker on its own task queue, which the test may kill."""
+    dedicated = DedicatedWorker(harness, tmp_path)
+    dedicated.start()
+    yield dedicated
+    dedicated.stop()

@@ -1,4 +1,4 @@
-"""A machine on which no Temporal is configured, and the processes that commands start there."""
+"""A machine with no Temporal configured, on which commands start a local Temporal dev server."""
 
 from __future__ import annotations
 
@@ -12,48 +12,48 @@ from memberflow.local.processes import clean_environment
 
 
 class Machine:
-    """One user's machine, with processes of its own."""
+    """A user's machine, isolated by its own state directory."""
 
-    def __init__(self, lab):
-        self.lab = lab
-        self.state = Path(tempfile.mkdtemp(prefix="memberflow-"))  # a socket's path is short
+    def __init__(self, harness):
+        self.harness = harness
+        self.state = Path(tempfile.mkdtemp(prefix="memberflow-"))  # socket paths have a length limit
         self.folder = self.state / "memberflow"
-        own = {"XDG_STATE_HOME": str(self.state), "MEMBERFLOW_CLUSTERS": str(lab.clusters_file)}
-        self.env = {**clean_environment(), **own}
+        overrides = {"XDG_STATE_HOME": str(self.state), "MEMBERFLOW_CLUSTERS": str(harness.clusters_file)}
+        self.env = {**clean_environment(), **overrides}
 
     def write_clusters_file(self, table='endpoints = ["http://127.0.0.1:1"]'):
-        """A file of its own, with a cluster that does not answer."""
+        """Write a clusters file for this machine. By default, its cluster is unreachable."""
         file = self.state / "clusters.toml"
         file.write_text(f"[clusters.prod]\n{table}\n")
         self.env["MEMBERFLOW_CLUSTERS"] = str(file)
 
     def command(self, *args, **env):
-        return self.lab.command(*args, env={**self.env, **env})
+        return self.harness.command(*args, env={**self.env, **env})
 
     def run(self, *args, **env):
         return self.command(*args, **env).wait(120)
 
-    def told(self):
-        """What the process in the background says about itself. None where none runs."""
-        if found := find(self.folder):
-            found.connection.close()
-            return found.info
+    def supervisor_info(self):
+        """Return the info that the background supervisor reports, or None if it is not running."""
+        if supervisor := find(self.folder):
+            supervisor.connection.close()
+            return supervisor.info
         return None
 
     def processes(self):
-        """The process in the background and its children: worker and Temporal."""
-        pid = str(self.told()["pid"])
-        listed = subprocess.run(["ps", "-o", "pid=,args=", "--ppid", pid], capture_output=True, text=True, check=True)
-        children = dict(line.split(maxsplit=1) for line in listed.stdout.splitlines())
-        names = {("temporal" if "proxy" in args else "worker"): int(child) for child, args in children.items()}
-        return {"supervisor": int(pid), **names}
+        """Return the PIDs of the supervisor and its children (worker and Temporal), by role."""
+        pid = str(self.supervisor_info()["pid"])
+        ps = subprocess.run(["ps", "-o", "pid=,args=", "--ppid", pid], capture_output=True, text=True, check=True)
+        children = dict(line.split(maxsplit=1) for line in ps.stdout.splitlines())
+        pids = {("temporal" if "proxy" in args else "worker"): int(child) for child, args in children.items()}
+        return {"supervisor": int(pid), **pids}
 
     def is_locked(self):
-        """Whether one of its processes lives."""
+        """Return whether any of the background processes still holds the lock file."""
         lock = self.folder / "up.lock"
         return lock.exists() and subprocess.run(["flock", "-n", lock, "true"], check=False).returncode != 0
 
-    def throw_away(self):
+    def destroy(self):
         if running := find(self.folder):
             running.kill()
             running.connection.close()

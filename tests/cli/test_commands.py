@@ -13,17 +13,17 @@ import pytest
 
 import worker as worker_module
 from memberflow.local.processes import clean_environment, free_port
-from support.fake_etcd.scenes import handover_of
-from support.harness.lab import eventually
+from support.fake_etcd.scenarios import wait_for_member_env
+from support.harness.core import eventually
 from support.harness.worker_process import WorkerProcess
 
 # Seconds within which something missing must be said, Python's start included.
 SOON = 30
 
 
-def test_version(lab):
+def test_version(harness):
     """That of the package."""
-    assert lab.run("--version").stdout == f"memberflow {version('memberflow')}\n"
+    assert harness.run("--version").stdout == f"memberflow {version('memberflow')}\n"
 
 
 @pytest.mark.parametrize(
@@ -48,36 +48,36 @@ def test_version(lab):
         (("nonsense",), "No such command"),
     ],
 )
-def test_bad_usage(lab, args, told):
+def test_bad_usage(harness, args, told):
     """Exit 2, and the message names what is wrong; with --json on stdout too."""
-    commands = lab.command(*args), lab.command(*args, "--json")
+    commands = harness.command(*args), harness.command(*args, "--json")
     end, as_json = (command.wait() for command in commands)
     assert (end.code, end.stdout) == (2, ""), end
     assert told in " ".join(end.stderr.split())
-    assert (as_json.code, as_json.answer["code"]) == (2, 2), as_json
-    assert told in as_json.answer["error"]
+    assert (as_json.code, as_json.json["code"]) == (2, 2), as_json
+    assert told in as_json.json["error"]
 
 
-def test_no_temporal(lab):
+def test_no_temporal(harness):
     """Said within seconds, with exit 3."""
     lab_env = {**clean_environment(), "TEMPORAL_ADDRESS": f"127.0.0.1:{free_port()}"}
     started = time.monotonic()
-    end = lab.run("join", "prod", "n", "--peer-url", "http://a:1", "--json", env=lab_env)
-    assert (end.code, end.answer["code"]) == (3, 3), end
-    assert "is out of reach" in end.answer["error"]
-    assert end.answer["error"] in end.stderr
+    end = harness.run("join", "prod", "n", "--peer-url", "http://a:1", "--json", env=lab_env)
+    assert (end.code, end.json["code"]) == (3, 3), end
+    assert "is out of reach" in end.json["error"]
+    assert end.json["error"] in end.stderr
     assert time.monotonic() - started < SOON
 
 
-def test_no_worker(lab):
+def test_no_worker(harness):
     """Said within seconds, with exit 3, and nothing is started."""
-    env = {**lab.env, "MEMBERFLOW_TASK_QUEUE": "nobody-polls-this"}
+    env = {**harness.env, "MEMBERFLOW_TASK_QUEUE": "nobody-polls-this"}
     started = time.monotonic()
-    end = lab.run("join", "prod", "n", "--peer-url", "http://a:1", "--json", env=env)
-    assert (end.code, end.answer["code"]) == (3, 3), end
-    assert "no worker polls the task queue 'nobody-polls-this'" in end.answer["error"]
+    end = harness.run("join", "prod", "n", "--peer-url", "http://a:1", "--json", env=env)
+    assert (end.code, end.json["code"]) == (3, 3), end
+    assert "no worker polls the task queue 'nobody-polls-this'" in end.json["error"]
     assert time.monotonic() - started < SOON
-    assert lab.run("watch", "prod", "n").code == 2
+    assert harness.run("watch", "prod", "n").code == 2
 
 
 @pytest.mark.parametrize(
@@ -87,32 +87,32 @@ def test_no_worker(lab):
         ({"TEMPORAL_PROFILE": "nobody"}, "Temporal's configuration"),
     ],
 )
-def test_a_wrong_configuration_of_temporal(lab, env, told):
+def test_a_wrong_configuration_of_temporal(harness, env, told):
     """Exit 2, in `doctor` as a row; the SDK alone would have ignored a missing file in silence."""
-    end = lab.run("status", "prod", env={**lab.env, **env})
+    end = harness.run("status", "prod", env={**harness.env, **env})
     assert (end.code, told in end.stderr) == (2, True), end
-    end = lab.run("doctor", "--json", env={**lab.env, **env})
+    end = harness.run("doctor", "--json", env={**harness.env, **env})
     assert end.code == 2, end
-    [row] = end.answer["checks"]
+    [row] = end.json["checks"]
     assert (row["check"], row["ok"], told in row["verdict"]) == ("configuration", False, True)
 
 
-def test_a_client_certificate_of_temporal_without_its_key(lab):
-    end = lab.run("status", "prod", env={**lab.env, "TEMPORAL_TLS_CLIENT_CERT_DATA": "x"})
+def test_a_client_certificate_of_temporal_without_its_key(harness):
+    end = harness.run("status", "prod", env={**harness.env, "TEMPORAL_TLS_CLIENT_CERT_DATA": "x"})
     assert (end.code, "Temporal's configuration: " in end.stderr) == (2, True), end
 
 
 @pytest.mark.timeout(900)
-def test_exit_codes_survive_a_hundred_runs(lab):
+def test_exit_codes_survive_a_hundred_runs(harness):
     """A process that used Temporal's SDK may crash when the interpreter shuts down; ours keep code and answer."""
-    cluster = lab.cluster()
+    cluster = harness.cluster()
     new, other = cluster.new_member(), cluster.new_member()
     join = cluster.join(new)
     join.start_member()
     assert join.wait().code == 0
     cancelled = cluster.join(other)
     cancelled.member_env()
-    lab.cancel(cluster.workflow_id(other))
+    harness.cancel(cluster.workflow_id(other))
     assert cancelled.wait().code == 1
     name, voter, strange = cluster.name, cluster.members[1], ("--peer-url", "http://127.0.0.1:1")
     expected = {
@@ -128,7 +128,7 @@ def test_exit_codes_survive_a_hundred_runs(lab):
         ("join", name, "etcd-1", *strange, "--dry-run"): 5,
     }
     with ThreadPoolExecutor(4) as pool:
-        runs = pool.map(lambda args: lab.command(*args, "--json").wait(), [*expected] * 10)
+        runs = pool.map(lambda args: harness.command(*args, "--json").wait(), [*expected] * 10)
         ends = list(runs)
     assert len(ends) == 100
     wrong = [str(end) for end, code in zip(ends, [*expected.values()] * 10, strict=True) if end.code != code]
@@ -136,61 +136,61 @@ def test_exit_codes_survive_a_hundred_runs(lab):
     assert all(isinstance(json.loads(end.stdout), dict) for end in ends)
 
 
-def test_doctor(lab):
+def test_doctor(harness):
     """Every part with a verdict; a cluster that is down with its reason."""
-    cluster = lab.cluster()
-    good = lab.run("doctor", "--json")
-    checks = {row["check"]: row for row in good.answer["checks"]}
+    cluster = harness.cluster()
+    good = harness.run("doctor", "--json")
+    checks = {row["check"]: row for row in good.json["checks"]}
     assert good.code == 0, good
     assert checks[f"cluster {cluster.name}"]["ok"], good
     assert "(not found on this host" in checks["configuration"]["verdict"]
     assert "(memberflow 0." in checks["workers"]["verdict"]
     for member in cluster.members:
         member.stop()
-    bad = lab.run("doctor")
+    bad = harness.run("doctor")
     assert bad.code == 1
     assert bad.stdout.startswith(f"cluster {cluster.name}: ")
     assert "connection refused (ClusterUnreachable)" in bad.stdout
-    lab.clusters_file.write_text("[clusters.x]\nendpoint = []\n")
-    wrong = lab.run("doctor")
+    harness.clusters_file.write_text("[clusters.x]\nendpoint = []\n")
+    wrong = harness.run("doctor")
     assert wrong.code == 2
     assert "clusters.x.endpoint: unknown key" in wrong.stdout
-    lab.write_clusters_file()
+    harness.write_clusters_file()
 
 
-def test_a_clusters_file_that_is_wrong_at_start(lab, tmp_path):
+def test_a_clusters_file_that_is_wrong_at_start(harness, tmp_path):
     """The worker leaves with exit 2 and names file, key and what was expected."""
     file = tmp_path / "clusters.toml"
     file.write_text('[clusters.prod]\nendpoints = ["https://10.0.0.1:2379"]\n')
-    end = lab.run("worker", env={**lab.env, "MEMBERFLOW_CLUSTERS": str(file)})
+    end = harness.run("worker", env={**harness.env, "MEMBERFLOW_CLUSTERS": str(file)})
     assert end.code == 2, end
     assert f"{file}: clusters.prod: ca goes with https endpoints" in end.stderr
-    gone = lab.run("worker", env={**lab.env, "MEMBERFLOW_CLUSTERS": str(tmp_path / "none.toml")})
+    gone = harness.run("worker", env={**harness.env, "MEMBERFLOW_CLUSTERS": str(tmp_path / "none.toml")})
     assert gone.code == 2
     assert "none.toml: No such file" in gone.stderr
 
 
-def test_a_worker_of_another_site_needs_no_certificates_of_ours(lab, tmp_path):
+def test_a_worker_of_another_site_needs_no_certificates_of_ours(harness, tmp_path):
     """Files are checked only for clusters whose activities it runs."""
     file = tmp_path / "clusters.toml"
     file.write_text(
         '[clusters.far]\nendpoints = ["https://10.0.0.1:2379"]\nca = "missing.crt"\ntask_queue = "far-away"\n'
     )
-    worker = WorkerProcess(tmp_path, lab.server.address, file)
+    worker = WorkerProcess(tmp_path, harness.server.address, file)
     worker.start()
-    eventually(lambda: "worker runs" in worker.log_text(), "the worker to run")
+    eventually(lambda: "worker started" in worker.log_text(), "the worker to run")
     worker.stop()
     assert "missing.crt" not in worker.log_text()
-    served = WorkerProcess(tmp_path, lab.server.address, file, None, "--serve", "far-away")
+    served = WorkerProcess(tmp_path, harness.server.address, file, None, "--serve", "far-away")
     served.start()
     told = f"clusters.far.ca: cannot read {tmp_path}/missing.crt"
     eventually(lambda: told in served.log_text(), "the worker to name the file")
     served.stop()
 
 
-def test_the_worker_without_the_command_line(lab, tmp_path):
+def test_the_worker_without_the_command_line(harness, tmp_path):
     """`python worker.py` takes what `memberflow worker` takes, and nothing else in silence."""
-    env = {**lab.env, "MEMBERFLOW_CLUSTERS": str(tmp_path / "none.toml")}
+    env = {**harness.env, "MEMBERFLOW_CLUSTERS": str(tmp_path / "none.toml")}
 
     def worker(*args):
         command = [sys.executable, worker_module.__file__, *args]
@@ -202,16 +202,16 @@ def test_the_worker_without_the_command_line(lab, tmp_path):
     assert worker("--sreve", "far-away").returncode == 2
 
 
-async def test_activities_run_at_the_clusters_site(lab, temporal, tmp_path):
+async def test_activities_run_at_the_clusters_site(harness, temporal, tmp_path):
     """Workflows on one queue, the cluster's activities on another; nothing else is served there."""
-    cluster = lab.cluster()
+    cluster = harness.cluster()
     queue = f"site-{free_port()}"
     file = tmp_path / "clusters.toml"
     file.write_text(f'[clusters.site]\nendpoints = {json.dumps(cluster.endpoints())}\ntask_queue = "{queue}"\n')
     own = f"flow-{free_port()}"
     env = {"MEMBERFLOW_TASK_QUEUE": own}
-    central = WorkerProcess(tmp_path, lab.server.address, file, env)
-    site = WorkerProcess(tmp_path, lab.server.address, file, env, "--serve", queue)
+    central = WorkerProcess(tmp_path, harness.server.address, file, env)
+    site = WorkerProcess(tmp_path, harness.server.address, file, env, "--serve", queue)
     central.start()
     site.start()
     new = cluster.new_member()
@@ -221,7 +221,7 @@ async def test_activities_run_at_the_clusters_site(lab, temporal, tmp_path):
         id=f"memberflow:site:join:{new.name}",
         task_queue=own,
     )
-    new.start((await handover_of(handle)).env())
+    new.start((await wait_for_member_env(handle)).env())
     end = await handle.result()
     assert end["outcome"] == "promoted"
     queues = {}
@@ -235,14 +235,14 @@ async def test_activities_run_at_the_clusters_site(lab, temporal, tmp_path):
     site.stop()
 
 
-def test_worker_logs_are_json_with_what_they_belong_to(lab):
+def test_worker_logs_are_json_with_what_they_belong_to(harness):
     """Workflow, run, activity, attempt, cluster and member; on stderr, a line each."""
-    cluster = lab.cluster()
+    cluster = harness.cluster()
     new = cluster.new_member()
     join = cluster.join(new)
     join.start_member()
-    answer = join.wait().answer
-    lines = [json.loads(line) for line in lab.worker.log_text().splitlines() if answer["workflow_id"] in line]
+    answer = join.wait().json
+    lines = [json.loads(line) for line in harness.worker.log_text().splitlines() if answer["workflow_id"] in line]
     acts = [line for line in lines if line["event"].startswith("sent once")]
     sent = next(line for line in acts if line["activity"] == "promote_learner")
     expected = {

@@ -18,7 +18,7 @@ import pytest
 
 from memberflow.local.processes import clean_environment
 from memberflow.settings import cache_dir
-from support.harness.lab import Command, eventually
+from support.harness.core import Command, eventually
 
 ROOT = Path(__file__).parents[2]
 # Seconds; an interrupt is somebody who waits for the prompt.
@@ -46,7 +46,7 @@ class Demo:
 
     def until(self, said):
         """Waits until it has said something, and returns that."""
-        return eventually(lambda: re.search(said, self.command.said()), f"the demo to say {said!r}", 60)
+        return eventually(lambda: re.search(said, self.command.stderr_so_far()), f"the demo to say {said!r}", 60)
 
     def end_by(self, sign):
         """How it ended, after one more signal."""
@@ -94,7 +94,7 @@ def test_the_demo_shows_what_it_claims(demo):
     show = demo("--json")
     end = show.command.wait()
     assert end.code == 0, end
-    answer = end.answer
+    answer = end.json
     expected = {"ok": True, "outcome": "promoted", "voters": ["etcd-1", "etcd-2", "etcd-3", "etcd-4"]}
     expected |= {"promote_calls": 1, "responses_lost": 1, "promote_failures": 0, "verified": True}
     assert expected == {key: answer[key] for key in expected}
@@ -141,7 +141,7 @@ def test_an_interrupted_demo_leaves_nothing_behind(demo, step):
     show.until(re.escape(step))
     eventually(lambda: all(show.running("memberflow.etcd.relay", "--data-dir")), "its first processes")
     end = show.end_by(signal.SIGINT)
-    assert (end.code, end.answer["code"]) == (130, 130), end
+    assert (end.code, end.json["code"]) == (130, 130), end
     assert show.processes() == {}
 
 
@@ -194,10 +194,10 @@ def test_a_demo_that_is_kept(demo):
     look_in_ui(show.until(r"Temporal's UI, for you alone: (\S+)\n")[1])
     watched = Command(env, "watch", "demo", "etcd-4", "--json").wait()
     assert watched.code == 0, watched
-    assert watched.answer["outcome"] == "promoted"
+    assert watched.json["outcome"] == "promoted"
     status = Command(env, "status", "demo", "--json").wait()
     assert status.code == 0, status
-    assert len(status.answer["status"]["statuses"]) == 4
+    assert len(status.json["status"]["statuses"]) == 4
     assert show.running("--data-dir", "memberflow.etcd.relay", "from worker import", "start-dev") == [4, 1, 1, 1]
     assert show.command.is_running()
     end = show.end_by(signal.SIGINT)

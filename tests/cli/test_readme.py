@@ -36,14 +36,14 @@ def cluster(etcd_binary, tmp_path):
 
 
 @pytest.fixture
-def machine(lab, cluster):
+def machine(harness, cluster):
     """A machine where etcdctl works, without a clusters file."""
-    machine, access = Machine(lab), cluster.access
+    machine, access = Machine(harness), cluster.access
     given = {"CACERT": access.ca, "CERT": access.cert, "KEY": access.key, "ENDPOINTS": ",".join(access.endpoints)}
     machine.env |= {f"ETCDCTL_{name}": str(value) for name, value in given.items()}
     machine.env["MEMBERFLOW_CLUSTERS"] = str(machine.state / "clusters.toml")
     yield machine
-    machine.throw_away()
+    machine.destroy()
 
 
 def test_the_terminal_says_what_the_page_shows(machine, cluster):

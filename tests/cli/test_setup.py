@@ -24,16 +24,16 @@ def cluster(etcd_binary, tmp_path_factory):
 
 
 @pytest.fixture
-def machine(lab, cluster):
+def machine(harness, cluster):
     """A machine with the variables of etcdctl, and without a clusters file."""
-    machine, access = Machine(lab), cluster.access
+    machine, access = Machine(harness), cluster.access
     machine.file = machine.state / "new" / "clusters.toml"
     names = {"CACERT": access.ca, "CERT": access.cert, "KEY": access.key, "USER": f"root:{PASSWORD}"}
     machine.env |= {f"ETCDCTL_{name}": str(value) for name, value in names.items()}
     machine.env |= {"MEMBERFLOW_CLUSTERS": str(machine.file)}
     machine.env["ETCDCTL_ENDPOINTS"] = access.endpoints[0].removeprefix("https://")
     yield machine
-    machine.throw_away()
+    machine.destroy()
 
 
 def test_a_cluster_comes_from_the_variables_of_etcdctl(machine, cluster):

@@ -16,7 +16,7 @@ from typer import Context
 from typer.main import get_command
 
 from memberflow.__main__ import app
-from support.harness.command import _Copy
+from support.harness.command import _ForkedCommand
 
 COLUMNS = 80
 CONTROL = re.compile(r"\x1b\[[0-9;?]*[A-Za-z]")
@@ -54,19 +54,19 @@ class Screen:
 
 
 @pytest.fixture
-def typed(lab):
+def typed(harness):
     """Types a command. Returns its exit code and its answer, after a look at every line that it wrote."""
 
     def run(*words):
         out, err = Screen(), Screen()
-        code = _Copy({**lab.env, "TERM": "xterm"}, words, out.path, err.path).wait(120)
+        code = _ForkedCommand({**harness.env, "TERM": "xterm"}, words, out.path, err.path).wait(120)
         answer, beside = out.close(), err.close()
         lines = [line for text in (answer, beside) for line in re.split(r"[\r\n]", CONTROL.sub("", text))]
         assert [line for line in lines if len(line) > COLUMNS and not PATH.fullmatch(line)] == [], words
         # What was drawn before is gone by now.
         told = CONTROL.sub("", answer) or CONTROL.split(beside)[-1]
         for step in next_steps(told):
-            check_step(lab, step)
+            check_step(harness, step)
         return code, " ".join(told.split())
 
     return run
@@ -78,19 +78,19 @@ def next_steps(text):
         yield from re.findall(r"`memberflow ([^`]+)`", " ".join(paragraph.replace("\\\n", " ").split()))
 
 
-def check_step(lab, step):
+def check_step(harness, step):
     """The command exists with these arguments. One that only looks is run."""
     words, group = step.split(), get_command(app)
     name, command, rest = group.resolve_command(Context(group), words)
     command.make_context(name, rest)
     if name in LOOKS:
         waits = ["--timeout", "0s"] if name == "watch" else []
-        assert lab.run(*words, *waits).code in (0, 1, 4), step
+        assert harness.run(*words, *waits).code in (0, 1, 4), step
 
 
-def test_the_day_of_an_operator(lab, typed, tmp_path):
+def test_the_day_of_an_operator(harness, typed, tmp_path):
     """A join that is asked for, started and watched, and removals that are refused on the way."""
-    cluster = lab.cluster()
+    cluster = harness.cluster()
     new, name, voter = cluster.new_member(), cluster.name, cluster.members[0].name
     url = ("--peer-url", new.peer_url)
     assert typed("status", name)[1].startswith(f"{name}: 3 voters, etcd 3.")
@@ -126,9 +126,9 @@ def test_the_day_of_an_operator(lab, typed, tmp_path):
     assert f"join {new.name}: promoted" in typed("changes", name)[1]
 
 
-def test_a_cancelled_join(lab, typed):
+def test_a_cancelled_join(harness, typed):
     """Its values are over, and the next step says how to get new ones."""
-    cluster = lab.cluster()
+    cluster = harness.cluster()
     new, name = cluster.new_member(), cluster.name
     assert typed("join", name, new.name, "--peer-url", new.peer_url, "--no-wait")[0] == 0
     assert typed("cancel", name, new.name)[1].startswith(f"The join of {new.name} is cancelled by ")
@@ -136,9 +136,9 @@ def test_a_cancelled_join(lab, typed):
     assert (code, "did not succeed: its values must not be used" in told) == (1, True), told
 
 
-def test_a_refused_join(lab, typed):
+def test_a_refused_join(harness, typed):
     """There never were values, and the same join again would not bring any."""
-    cluster = lab.cluster()
+    cluster = harness.cluster()
     voter, name = cluster.members[0].name, cluster.name
     assert typed("join", name, voter, "--peer-url", cluster.new_member().peer_url)[0] == 5
     code, told = typed("env", name, voter)

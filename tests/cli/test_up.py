@@ -17,21 +17,21 @@ from machine import Machine
 
 from memberflow.local.background import launch, start
 from memberflow.local.processes import free_port
-from support.harness.lab import eventually
+from support.harness.core import eventually
 
 
 @pytest.fixture
-def machines(lab):
+def machines(harness):
     """Makes machines."""
     made = []
 
     def make():
-        made.append(Machine(lab))
+        made.append(Machine(harness))
         return made[-1]
 
     yield make
     for machine in made:
-        machine.throw_away()
+        machine.destroy()
 
 
 @pytest.fixture
@@ -39,16 +39,16 @@ def machine(machines):
     return machines()
 
 
-def test_a_join_needs_nothing_but_a_clusters_file(lab, machine):
+def test_a_join_needs_nothing_but_a_clusters_file(harness, machine):
     """Everything is killed in the middle, as by a power cut. The first command afterwards finds the join as it was."""
-    cluster = lab.cluster()
+    cluster = harness.cluster()
     new, file = cluster.new_member(), machine.state / "join.env"
     join = ("join", cluster.name, new.name, "--peer-url", new.peer_url, "--env-file", str(file), "--json")
     added = machine.run(*join, "--until", "added")
-    assert (added.code, added.answer["outcome"]) == (0, "added"), added
+    assert (added.code, added.json["outcome"]) == (0, "added"), added
     assert added.stderr.count("start in the background") == 1
     assert "sdk_core" not in added.stderr
-    os.kill(machine.told()["pid"], signal.SIGKILL)
+    os.kill(machine.supervisor_info()["pid"], signal.SIGKILL)
     eventually(lambda: not machine.is_locked(), "the end of all processes")
 
     values = file.read_text()
@@ -64,18 +64,18 @@ def test_a_join_needs_nothing_but_a_clusters_file(lab, machine):
     assert (other.code, file.read_text()) == (2, values), other
 
     again = machine.command(*join)
-    eventually(lambda: " starts" in again.said(), "the join to be followed")
+    eventually(lambda: " starts" in again.stderr_so_far(), "the join to be followed")
     new.start(dict(line.split("=", 1) for line in file.read_text().splitlines()))
     ended = again.wait()
-    assert (ended.code, ended.answer["outcome"], ended.answer["attempts"]["add"]) == (0, "promoted", 1), ended
-    assert machine.run("down", "--json").answer["stopped"] is True
+    assert (ended.code, ended.json["outcome"], ended.json["attempts"]["add"]) == (0, "promoted", 1), ended
+    assert machine.run("down", "--json").json["stopped"] is True
     assert not machine.is_locked()
-    assert machine.run("down", "--json").answer["stopped"] is False
+    assert machine.run("down", "--json").json["stopped"] is False
 
 
-def test_three_machines_join_one_cluster_at_once(lab, machines):
+def test_three_machines_join_one_cluster_at_once(harness, machines):
     """Each with a Temporal of its own: the joins wait for each other's learner, and all become voters."""
-    cluster = lab.cluster(fresh=True)
+    cluster = harness.cluster(fresh=True)
     cluster.single_use = True
     joins = []
     for _ in range(3):
@@ -89,14 +89,14 @@ def test_three_machines_join_one_cluster_at_once(lab, machines):
         new.start(dict(line.split("=", 1) for line in file.read_text().splitlines()))
         waiting.remove((new, file, command))
     ends = [command.wait() for _, _, command in joins]
-    assert [end.answer["outcome"] for end in ends] == ["promoted"] * 3, [str(end) for end in ends]
-    assert sum(not row.isLearner for row in cluster.rows()) == 6
+    assert [end.json["outcome"] for end in ends] == ["promoted"] * 3, [str(end) for end in ends]
+    assert sum(not row.isLearner for row in cluster.member_list()) == 6
 
 
 @pytest.mark.filterwarnings("ignore:subprocess .* is still running")  # the late one ends by itself
-def test_commands_of_one_moment_share_one(lab, machine):
+def test_commands_of_one_moment_share_one(harness, machine):
     """And with the Temporal of the machine's own port, or of another user, they have nothing to do."""
-    cluster = lab.cluster()
+    cluster = harness.cluster()
     asked = [machine.command("status", cluster.name, "--json") for _ in range(3)]
     ends = [command.wait() for command in asked]
     assert [end.code for end in ends] == [0, 0, 0], [str(end) for end in ends]
@@ -106,11 +106,11 @@ def test_commands_of_one_moment_share_one(lab, machine):
 
 
 @pytest.mark.filterwarnings("ignore:subprocess .* is still running")  # it outlives the process that starts it
-def test_it_ends_when_nothing_needs_it(lab, machine):
+def test_it_ends_when_nothing_needs_it(harness, machine):
     """Neither a command nor an open change. Here that takes two seconds, and not fifteen minutes."""
-    cluster = lab.cluster()
+    cluster = harness.cluster()
     new = cluster.new_member()
-    background = start(machine.folder, lab.clusters_file, idle=2.0)
+    background = start(machine.folder, harness.clusters_file, idle=2.0)
     join = ("join", cluster.name, new.name, "--peer-url", new.peer_url, "--until", "added")
     assert machine.run(*join).code == 0
     background.connection.close()
@@ -120,17 +120,17 @@ def test_it_ends_when_nothing_needs_it(lab, machine):
     eventually(lambda: not machine.is_locked(), "its end")
 
 
-def test_what_ends_starts_again_until_down(lab, machine):
+def test_what_ends_starts_again_until_down(harness, machine):
     """A killed worker and a killed Temporal come back. Ctrl-C ends `up`, and all of it."""
-    lab.cluster()
+    harness.cluster()
     up = machine.command("up")
-    eventually(lambda: "Temporal's UI" in up.said(), "everything to answer")
+    eventually(lambda: "Temporal's UI" in up.stderr_so_far(), "everything to answer")
     for name in ("worker", "temporal"):
         killed = machine.processes()[name]
         os.kill(killed, signal.SIGKILL)
         eventually(lambda name=name, killed=killed: machine.processes().get(name, killed) != killed, f"another {name}")
     checked = machine.run("doctor", "--json")
-    assert (checked.code, {row["level"] for row in checked.answer["checks"]}) == (0, {"ok"}), checked
+    assert (checked.code, {row["level"] for row in checked.json["checks"]}) == (0, {"ok"}), checked
     other = machine.run("up", "--port", str(free_port()))
     assert (other.code, "(port: none)" in other.stderr) == (2, True), other
     up.interrupt()
@@ -139,12 +139,12 @@ def test_what_ends_starts_again_until_down(lab, machine):
     assert not machine.is_locked()
 
 
-def test_a_command_hears_that_it_was_stopped(lab, machine):
+def test_a_command_hears_that_it_was_stopped(harness, machine):
     """At once, and with the way to go on."""
-    cluster = lab.cluster()
+    cluster = harness.cluster()
     new = cluster.new_member()
     join = machine.command("join", cluster.name, new.name, "--peer-url", new.peer_url)
-    eventually(lambda: "has not started" in join.said(), "the learner")
+    eventually(lambda: "has not started" in join.stderr_so_far(), "the learner")
     assert machine.run("down").code == 0
     ended = join.wait(10)
     assert (ended.code, "were stopped\nNext: run the command again" in ended.stderr) == (3, True), ended
@@ -181,7 +181,7 @@ def test_a_database_from_a_backup(machine, database):
         file.unlink()
     database.write_bytes(kept)
     listed = machine.run("changes", "prod", "--json")
-    assert (listed.code, len(listed.answer["changes"])) == (0, 1), listed
+    assert (listed.code, len(listed.json["changes"])) == (0, 1), listed
 
 
 def test_a_damaged_database_is_set_aside(machine, database):
@@ -192,7 +192,7 @@ def test_a_damaged_database_is_set_aside(machine, database):
     assert (told.code, "was damaged: database disk image is malformed" in told.stderr) == (3, True), told
     assert (machine.folder / "damaged" / "temporal.db").read_bytes() == damaged
     again = machine.run("changes", "prod", "--json")
-    assert (again.code, again.answer["changes"]) == (0, []), again
+    assert (again.code, again.json["changes"]) == (0, []), again
 
 
 def test_a_locked_database_stays(machine, database):
@@ -203,7 +203,7 @@ def test_a_locked_database_stays(machine, database):
         told = machine.run("changes", "prod")
     assert (told.code, "database is locked" in told.stderr) == (3, True), told
     again = machine.run("changes", "prod", "--json")
-    assert (again.code, len(again.answer["changes"])) == (0, 1), again
+    assert (again.code, len(again.json["changes"])) == (0, 1), again
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root mounts a small disk")
@@ -281,7 +281,7 @@ def test_why_it_does_not_start(machine, server, args, env, says):
     machine.write_clusters_file("endpoint = []")
     args = [arg.replace("TAKEN", str(server.port)) for arg in args]
     ended = machine.run(*args, "--json", **env)
-    assert (ended.code, ended.answer["code"]) == (2, 2), ended
+    assert (ended.code, ended.json["code"]) == (2, 2), ended
     assert says.replace("TAKEN", str(server.port)) in ended.stderr
     eventually(lambda: not machine.is_locked(), "the end of all processes")
     shutil.rmtree(f"/tmp/{'long' * 30}", ignore_errors=True)

@@ -17,9 +17,9 @@ import pytest
 
 from memberflow.local.etcd_cluster import LocalMember
 from memberflow.local.processes import Child
-from support.faults.troubles import add_by_hand
+from support.faults.join_faults import add_manually
+from support.harness.core import Cluster, CommandResult, assert_exits_cleanly, eventually, follower
 from support.harness.etcd_tools import tool
-from support.harness.lab import Cluster, Ended, ends, eventually, follower
 
 PAGE = (Path(__file__).parents[2] / "docs" / "runbook.md").read_text()
 (TABLE,) = re.findall(r"^## What etcd and kubeadm say\n(.*?)^## ", PAGE, re.MULTILINE | re.DOTALL)
@@ -34,7 +34,7 @@ class Case:
     member: LocalMember
     member_id: str = ""
 
-    def run(self, command: str) -> Ended:
+    def run(self, command: str) -> CommandResult:
         """The page's command, for this cluster and member. A member without data is started as soon as it may be."""
         values = {
             "prod": self.cluster.name,
@@ -42,14 +42,14 @@ class Case:
             "ID": self.member_id,
             "URL": self.member.peer_url,
         }
-        running = self.cluster.lab.command(*(values.get(word, word) for word in command.split()), "--json")
+        running = self.cluster.harness.command(*(values.get(word, word) for word in command.split()), "--json")
         if "URL" in command:
-            self.member.start(self.member_env().answer)
+            self.member.start(self.member_env().json)
         return running.wait()
 
-    def member_env(self, *form: str) -> Ended:
+    def member_env(self, *form: str) -> CommandResult:
         env = ("env", self.cluster.name, self.member.name, *(form or ("--json",)))
-        return eventually(lambda: end if (end := self.cluster.lab.run(*env)).code == 0 else None, "the handover")
+        return eventually(lambda: end if (end := self.cluster.harness.run(*env)).code == 0 else None, "the handover")
 
 
 class Systemctl:
@@ -85,7 +85,7 @@ class Systemctl:
 def never_came(cluster: Cluster) -> Case:
     """Somebody added a learner that does not run."""
     new = cluster.new_member()
-    add_by_hand()(cluster, new)
+    add_manually()(cluster, new)
     return Case(cluster, new, cluster.id_of(new))
 
 
@@ -103,7 +103,7 @@ def removed(cluster: Cluster) -> Case:
     case = nobody_promotes(cluster)
     with closing(cluster.client(cluster.leader())) as client:
         client.remove_member(int(case.member_id, 16))
-    ends(case.member)
+    assert_exits_cleanly(case.member)
     shutil.rmtree(case.member.folder)
     return case
 
@@ -120,7 +120,7 @@ def without_data(cluster: Cluster) -> Case:
 
 def waits_for_its_start(cluster: Cluster) -> Case:
     new = cluster.new_member()
-    assert cluster.lab.run("join", cluster.name, new.name, "--peer-url", new.peer_url, "--until", "added").code == 0
+    assert cluster.harness.run("join", cluster.name, new.name, "--peer-url", new.peer_url, "--until", "added").code == 0
     return Case(cluster, new)
 
 
@@ -134,22 +134,22 @@ SCENES: dict[str, tuple[Callable[[Cluster], Case], str]] = {
 
 
 @pytest.mark.parametrize(("command", "scene", "outcome"), [(command, *row) for command, row in SCENES.items()])
-def test_it_mends_the_cluster(lab, command, scene, outcome):
+def test_it_mends_the_cluster(harness, command, scene, outcome):
     """As it stands on the page, with the names of this cluster."""
-    end = scene(lab.cluster()).run(command)
-    assert (end.code, end.answer["outcome"]) == (0, outcome), end
+    end = scene(harness.cluster()).run(command)
+    assert (end.code, end.json["outcome"]) == (0, outcome), end
 
 
-def test_the_status_shows_who_votes(lab):
+def test_the_status_shows_who_votes(harness):
     """The one answer to a member that votes already."""
-    name = lab.cluster().name
-    assert lab.run("status", name).stdout.startswith(f"{name}: 3 voters")
+    name = harness.cluster().name
+    assert harness.run("status", name).stdout.startswith(f"{name}: 3 voters")
 
 
 @pytest.mark.parametrize("form", ["env prod NAME", "env prod NAME -o flags"])
-def test_the_member_starts_with_the_right_values(lab, form):
+def test_the_member_starts_with_the_right_values(harness, form):
     """In the environment, or as flags of a unit that has others."""
-    case = waits_for_its_start(lab.cluster())
+    case = waits_for_its_start(harness.cluster())
     new = case.member
     if form.endswith("flags"):
         flags = case.member_env("-o", "flags").stdout.split()
@@ -164,37 +164,37 @@ def test_the_member_starts_with_the_right_values(lab, form):
         new.folder.mkdir()
         new.process = Child(command, new.folder / "etcd.log")
     else:
-        new.start(case.member_env().answer)
-    end = lab.run("watch", case.cluster.name, new.name, "--json")
-    assert (end.code, end.answer["outcome"]) == (0, "promoted"), end
+        new.start(case.member_env().json)
+    end = harness.run("watch", case.cluster.name, new.name, "--json")
+    assert (end.code, end.json["outcome"]) == (0, "promoted"), end
 
 
-def test_a_cluster_starts_from_its_last_voter(lab, tmp_path):
+def test_a_cluster_starts_from_its_last_voter(harness, tmp_path):
     """The steps of the page, in one shell. The data is there, and the next member joins."""
-    cluster = lab.cluster(fresh=True)
+    cluster = harness.cluster(fresh=True)
     cluster.single_use = True
     last, *others = cluster.members
     with closing(cluster.client(last)) as client:
         client.put("kept", "yes")
     for member in others:
         member.kill()
-    told = lab.run("status", cluster.name)
+    told = harness.run("status", cluster.name)
     assert f"{last.name} lives and has the data. Save it now" in told.stderr, told
 
     (steps,) = re.findall(r"^  ```sh\n(.*?)^  ```", PAGE, re.MULTILINE | re.DOTALL)
     assert "https://10.0.0.11:2379" in steps
-    cluster.at_end.append(Systemctl(last, tmp_path).end)
+    cluster.cleanups.append(Systemctl(last, tmp_path).end)
     (tmp_path / "etcdctl").symlink_to(tool("etcdctl"))
     env = {**os.environ, "PATH": f"{tmp_path}:{os.environ['PATH']}"}
     script = steps.replace("https://10.0.0.11:2379", last.client_url)
     subprocess.run(["sh", "-exc", script], env=env, cwd=tmp_path, timeout=60, check=True)
     assert (tmp_path / "etcd.db").stat().st_size > 0
 
-    assert lab.run("status", cluster.name).stdout.startswith(f"{cluster.name}: 1 voter")
+    assert harness.run("status", cluster.name).stdout.startswith(f"{cluster.name}: 1 voter")
     join = cluster.join(cluster.new_member())
     join.start_member()
     end = join.wait()
-    assert (end.code, end.answer["voters"]) == (0, sorted([last.name, join.new.name])), end
+    assert (end.code, end.json["voters"]) == (0, sorted([last.name, join.new.name])), end
     with closing(cluster.client(join.new)) as client:
         assert client.get("kept")[0] == b"yes"
 

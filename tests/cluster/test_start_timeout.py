@@ -4,33 +4,33 @@ from __future__ import annotations
 
 import shutil
 
-from support.harness.lab import eventually
+from support.harness.core import eventually
 
 
-def test_a_member_that_never_starts(lab):
+def test_a_member_that_never_starts(harness):
     """Its waiting text and its end have the answer at the peer URL and the leader's view."""
-    cluster = lab.cluster()
+    cluster = harness.cluster()
     cluster.policy = {"start_timeout": "8s"}
     join = cluster.join(cluster.new_member())
     workflow_id = cluster.workflow_id(join.new)
     evidence = f"{join.new.peer_url}: connection refused, and the leader gets no answer from it"
-    eventually(lambda: evidence in lab.waiting_for(workflow_id), "the reason in the waiting text")
+    eventually(lambda: evidence in harness.waiting_for(workflow_id), "the reason in the waiting text")
     end = join.wait()
-    assert (end.code, end.answer["outcome"]) == (1, "rolled-back"), end
-    assert "did not start within start_timeout (8s)" in end.answer["reason"]
-    assert evidence in end.answer["reason"]
+    assert (end.code, end.json["outcome"]) == (1, "rolled-back"), end
+    assert "did not start within start_timeout (8s)" in end.json["reason"]
+    assert evidence in end.json["reason"]
 
 
-def test_a_member_that_was_started_too_early(lab):
+def test_a_member_that_was_started_too_early(harness):
     """It is a cluster of its own. `watch` names the way out, and ends, since only a person can help."""
-    cluster = lab.cluster()
+    cluster = harness.cluster()
     join = cluster.join(cluster.new_member())
     values = join.member_env()
     alone = {"ETCD_INITIAL_CLUSTER": f"{join.new.name}={join.new.peer_url}", "ETCD_INITIAL_CLUSTER_STATE": "new"}
     join.new.start({**values, **alone})
-    watch = lab.run("watch", cluster.name, join.new.name)
+    watch = harness.run("watch", cluster.name, join.new.name)
     assert (watch.code, "empty its data directory, and start it with the values of" in watch.stderr) == (4, True), watch
     join.new.kill()
     shutil.rmtree(join.new.folder / "data")
     join.new.start(values)
-    assert join.wait().answer["outcome"] == "promoted"
+    assert join.wait().json["outcome"] == "promoted"

@@ -1,14 +1,16 @@
-"""Fixtures only."""
+"""Fixtures for the contract tests."""
 
 from __future__ import annotations
 
 import pytest
-from worlds import MemoryWorld, RealWorld
+from backends import FakeBackend, RealBackend
 
 
-@pytest.fixture(params=["memory", "real"])
-def world(request):
-    """A cluster of as many voters as the test's `voters` marker says, three by default."""
+@pytest.fixture(params=["fake", "real"])
+def backend(request):
+    """Return a fake or real cluster. The test's `voters` marker sets its size, which defaults to three."""
     marker = request.node.get_closest_marker("voters")
     size = marker.args[0] if marker else 3
-    return MemoryWorld(size) if request.param == "memory" else RealWorld(request.getfixturevalue("lab").cluster(size))
+    return (
+        FakeBackend(size) if request.param == "fake" else RealBackend(request.getfixturevalue("harness").cluster(size))
+    )

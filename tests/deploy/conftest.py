@@ -1,4 +1,4 @@
-"""A Temporal with its HTTP API, a worker and a cluster; and the programs that the examples ask for."""
+"""Fixtures for the deployment tests: Temporal with its HTTP API, and the tools that the examples require."""
 
 from __future__ import annotations
 
@@ -12,18 +12,18 @@ from provisioning import ROOT, Host, Tools, run, uv
 from memberflow.local.processes import free_port
 from memberflow.settings import quiet_runtime
 from support.harness.dev_server import DevServer
-from support.harness.etcd_tools import unavailable
+from support.harness.etcd_tools import skip_unavailable
 
 
 @pytest.fixture(scope="session")
 def http_port():
-    """Where Temporal's HTTP API listens."""
+    """Return the port of Temporal's HTTP API."""
     return free_port()
 
 
 @pytest.fixture(scope="session")
 async def server(tmp_path_factory, http_port):
-    """As the other tests' server, with the HTTP API at a known port."""
+    """Run a Temporal dev server whose HTTP API listens on `http_port`."""
     arguments = ("--http-port", str(http_port))
     server = DevServer(tmp_path_factory.mktemp("temporal"), persistent=True, extra_args=arguments)
     await server.start(quiet_runtime())
@@ -33,7 +33,7 @@ async def server(tmp_path_factory, http_port):
 
 @pytest.fixture(scope="session")
 def dist(tmp_path_factory):
-    """The folder that `make dist` fills."""
+    """Build the release artifacts as `make dist` does, and return their directory."""
     folder = tmp_path_factory.mktemp("dist")
     built = run(ROOT / "deploy" / "dist.sh", folder, env={**os.environ, "UV": uv()}, timeout=600)
     assert built.code == 0, built
@@ -42,25 +42,25 @@ def dist(tmp_path_factory):
 
 @pytest.fixture(scope="session")
 def bare_debian(tmp_path_factory, request):
-    """A Debian with nothing in it: the oldest, where a test names none."""
-    made = BareDebian(tmp_path_factory.mktemp("bare") / "debian", getattr(request, "param", SUITES[0]))
-    yield made
-    shutil.rmtree(made.folder)
+    """Yield a minimal Debian system. The oldest supported release is the default."""
+    debian = BareDebian(tmp_path_factory.mktemp("bare") / "debian", getattr(request, "param", SUITES[0]))
+    yield debian
+    shutil.rmtree(debian.folder)
 
 
 @pytest.fixture(scope="session")
 def tools(tmp_path_factory):
-    """Installs programs from PyPI for a test, in throw-away environments."""
+    """Return an installer that puts programs from PyPI into temporary virtual environments."""
     return Tools(tmp_path_factory.mktemp("tools"))
 
 
 @pytest.fixture(scope="session")
 def systemd_analyze():
-    """The program with which systemd judges units."""
-    return shutil.which("systemd-analyze") or unavailable("systemd-analyze is missing: apt-get install systemd")
+    """Return the path of systemd-analyze, which validates unit files."""
+    return shutil.which("systemd-analyze") or skip_unavailable("systemd-analyze is missing: apt-get install systemd")
 
 
 @pytest.fixture
-def host(lab, http_port, tmp_path):
-    """A provisioning host: the command line on PATH, Temporal's addresses, and nothing of etcd's."""
-    return Host(lab, f"http://127.0.0.1:{http_port}", tmp_path)
+def host(harness, http_port, tmp_path):
+    """Return a provisioning host, which has the CLI and Temporal's addresses but no etcd configuration."""
+    return Host(harness, f"http://127.0.0.1:{http_port}", tmp_path)

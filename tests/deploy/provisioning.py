@@ -1,4 +1,4 @@
-"""What a user of the examples in deploy/ has: a host with the command line, and programs from PyPI."""
+"""The environment for the examples in deploy/: a host with the CLI, and programs from PyPI."""
 
 from __future__ import annotations
 
@@ -18,8 +18,8 @@ from threading import Thread
 
 from memberflow.local.etcd_cluster import LocalMember
 from memberflow.local.processes import clean_environment
-from support.harness.command import Ended
-from support.harness.lab import Lab
+from support.harness.command import CommandResult
+from support.harness.core import Harness
 from support.harness.relayed_cluster import Cluster
 
 ROOT = Path(__file__).parents[2]
@@ -27,12 +27,14 @@ EXAMPLES = ROOT / "deploy" / "provisioning"
 PAGE = (ROOT / "docs" / "provisioning.md").read_text()
 README = (ROOT / "README.md").read_text()
 VERSION = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["version"]
-SECONDS = 120
+COMMAND_TIMEOUT = 120
 
 
-def run(*command: str | Path, env: dict[str, str], cwd: Path | None = None, timeout: float = SECONDS) -> Ended:
-    """Runs a command to its end."""
-    ran = subprocess.run(
+def run(
+    *command: str | Path, env: dict[str, str], cwd: Path | None = None, timeout: float = COMMAND_TIMEOUT
+) -> CommandResult:
+    """Run a command to completion."""
+    completed = subprocess.run(
         [str(part) for part in command],
         env=env,
         cwd=cwd,
@@ -42,23 +44,23 @@ def run(*command: str | Path, env: dict[str, str], cwd: Path | None = None, time
         check=False,
         stdin=subprocess.DEVNULL,
     )
-    return Ended(ran.returncode, ran.stdout, ran.stderr)
+    return CommandResult(completed.returncode, completed.stdout, completed.stderr)
 
 
-def page_line(start: str) -> str:
-    """The command of docs/provisioning.md that begins so."""
+def documented_command(start: str) -> str:
+    """Return the only line of docs/provisioning.md that begins with `start`."""
     (line,) = [line for line in PAGE.splitlines() if line.startswith(start)]
     return line
 
 
 def release_notes(files: str) -> str:
-    """The notes of a release whose files are at this address."""
+    """Return the release notes for a release whose artifacts are at the URL `files`."""
     return (ROOT / "deploy" / "release.md").read_text().replace("FILES", files).replace("VERSION", VERSION)
 
 
 @contextmanager
-def served(folder: Path) -> Iterator[str]:
-    """The address at which this machine serves the files of a folder."""
+def serve_directory(folder: Path) -> Iterator[str]:
+    """Serve a directory over HTTP, and yield its URL."""
     server = ThreadingHTTPServer(("127.0.0.1", 0), partial(SimpleHTTPRequestHandler, directory=folder))
     Thread(target=server.serve_forever, daemon=True).start()
     yield f"http://127.0.0.1:{server.server_port}"
@@ -67,31 +69,31 @@ def served(folder: Path) -> Iterator[str]:
 
 
 def uv() -> str:
-    """The uv that runs these tests."""
+    """Return the uv executable that runs these tests."""
     return os.environ.get("UV") or shutil.which("uv") or "uv"
 
 
 @dataclass
 class Tools:
-    """Programs from PyPI, each in an environment of its own."""
+    """Installs programs from PyPI, each into its own virtual environment."""
 
     folder: Path
 
     def install(self, name: str, *requirements: str) -> Path:
-        """The folder of the environment's programs."""
+        """Install the requirements if necessary, and return the environment's bin directory."""
         venv = self.folder / name
         if not venv.exists():
             for command in (["venv", venv], ["pip", "install", "--python", venv, *requirements]):
-                done = run(uv(), "--quiet", *command, env=dict(os.environ), timeout=240)
-                assert done.code == 0, done
+                result = run(uv(), "--quiet", *command, env=dict(os.environ), timeout=240)
+                assert result.code == 0, result
         return venv / "bin"
 
 
 @dataclass
 class Host:
-    """A machine that triggers changes, and one that a new member starts on."""
+    """A machine that starts changes and also hosts the new member."""
 
-    lab: Lab
+    harness: Harness
     http: str
     folder: Path
 
@@ -100,30 +102,32 @@ class Host:
         return {
             **clean_environment(),
             "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}",
-            "TEMPORAL_ADDRESS": self.lab.server.address,
+            "TEMPORAL_ADDRESS": self.harness.server.address,
             "TEMPORAL_HTTP": self.http,
         }
 
-    def run(self, *command: str | Path, cwd: Path | None = None, timeout: float = SECONDS, **env: str) -> Ended:
+    def run(
+        self, *command: str | Path, cwd: Path | None = None, timeout: float = COMMAND_TIMEOUT, **env: str
+    ) -> CommandResult:
         return run(*command, env={**self.env, **env}, cwd=cwd, timeout=timeout)
 
     def start_member(self, member: LocalMember, env_file: Path) -> None:
-        """Starts etcd with the values of the file, as a shell reads them."""
-        read = run("sh", "-c", 'set -a && . "$0" && env --null', env_file, env={})
-        values = dict(line.split("=", 1) for line in read.stdout.split("\0") if line.startswith("ETCD_"))
-        member.start(values)
+        """Start etcd with the member env in `env_file`, as parsed by a shell."""
+        result = run("sh", "-c", 'set -a && . "$0" && env --null', env_file, env={})
+        member_env = dict(line.split("=", 1) for line in result.stdout.split("\0") if line.startswith("ETCD_"))
+        member.start(member_env)
 
     def kill_pid_in(self, file: Path) -> None:
-        """Ends the process that a test's start script left running, if it got that far."""
+        """Kill the process whose PID a start script wrote to `file`, if there is one."""
         if file.exists():
             with suppress(ProcessLookupError):
                 os.kill(int(file.read_text()), signal.SIGKILL)
 
     def start_script(self, member: LocalMember, env_file: Path) -> Path:
-        """A program that starts etcd with the values of the file, as a unit of systemd would, and returns."""
+        """Write a script that starts etcd in the background with the member env, as a systemd unit would."""
         script = self.folder / f"start-{member.name}"
-        listens = f"--listen-client-urls={member.client_url} --listen-peer-urls={member.peer_url}"
-        etcd = f"{member.binary} --data-dir={member.folder} {listens} --advertise-client-urls={member.advertised}"
+        listen_flags = f"--listen-client-urls={member.client_url} --listen-peer-urls={member.peer_url}"
+        etcd = f"{member.binary} --data-dir={member.folder} {listen_flags} --advertise-client-urls={member.advertised}"
         pid = self.folder / f"{member.name}.pid"
         script.write_text(
             f"#!/bin/sh\nset -a && . {env_file} && exec setsid {etcd} >{self.folder}/etcd.log 2>&1 &\necho $! >{pid}\n"
@@ -132,5 +136,5 @@ class Host:
         return script
 
     def voters(self, cluster: Cluster) -> set[str]:
-        """The names of the voters, by the cluster's own word."""
-        return {row.name for row in cluster.rows() if not row.isLearner}
+        """Return the names of the voters in etcd's member list."""
+        return {member.name for member in cluster.member_list() if not member.isLearner}

@@ -10,10 +10,10 @@ import sys
 
 import pytest
 import yaml
-from provisioning import EXAMPLES, PAGE, ROOT, page_line, run
+from provisioning import EXAMPLES, PAGE, ROOT, documented_command, run
 
-from support.harness.etcd_tools import unavailable
-from support.harness.lab import follower
+from support.harness.core import follower
+from support.harness.etcd_tools import skip_unavailable
 
 pytestmark = pytest.mark.timeout(900)  # each play starts twenty programs
 ANSIBLE = EXAMPLES / "ansible"
@@ -37,7 +37,7 @@ def with_collection(tools, version, collections):
     """The environment of an Ansible from PyPI that has installed the collection, as the page says it."""
     programs = tools.install(f"ansible-{version}", *VERSIONS[version])
     env = {**os.environ, "PATH": f"{programs}:{os.environ['PATH']}", "ANSIBLE_COLLECTIONS_PATH": str(collections)}
-    installed = run(*shlex.split(page_line("ansible-galaxy")), env=env, cwd=ROOT)
+    installed = run(*shlex.split(documented_command("ansible-galaxy")), env=env, cwd=ROOT)
     assert installed.code == 0, installed
     return env
 
@@ -46,7 +46,7 @@ def with_collection(tools, version, collections):
 def ansible(tools, tmp_path_factory, request):
     """Each of them, with the collection."""
     if not shutil.which("sudo"):
-        unavailable("sudo is not installed")
+        skip_unavailable("sudo is not installed")
     return with_collection(tools, request.param, tmp_path_factory.mktemp("collections"))
 
 
@@ -62,7 +62,7 @@ class Play:
         systemctl.parent.mkdir()
         systemctl.write_text(SYSTEMCTL.format(start=host.start_script(member, host.folder / "join.env")))
         systemctl.chmod(0o755)
-        cluster.at_end.append(lambda: host.kill_pid_in(host.folder / f"{member.name}.pid"))
+        cluster.cleanups.append(lambda: host.kill_pid_in(host.folder / f"{member.name}.pid"))
         self.sudoers = host.folder / "sudoers"
         self.sudoers.write_text(
             f'Defaults secure_path="{host.folder}/bin:/usr/sbin:/usr/bin:/sbin:/bin"\nnobody ALL=(ALL) NOPASSWD: ALL\n'
@@ -104,9 +104,9 @@ def test_ansible_lint_finds_nothing(tools, tmp_path):
     assert linted.code == 0, linted
 
 
-def test_a_play_brings_a_member_and_takes_it_away(ansible, host, lab):
+def test_a_play_brings_a_member_and_takes_it_away(ansible, host, harness):
     """Check mode changes nothing and shows the difference. The play joins, and a second one changes nothing."""
-    cluster = lab.cluster()
+    cluster = harness.cluster()
     new = cluster.new_member()
     play = Play(ansible, host, cluster, new)
 
@@ -116,7 +116,7 @@ def test_a_play_brings_a_member_and_takes_it_away(ansible, host, lab):
     planned = play.run("--check", "--diff")
     assert planned.code == 0, planned
     assert f"+{new.name} (new) voter {new.peer_url}" in planned.stdout
-    assert len(cluster.rows()) == 3
+    assert len(cluster.member_list()) == 3
 
     joined = play.run()
     assert (joined.code, "does not support Ansible" in joined.stderr) == (0, False), joined
@@ -129,9 +129,9 @@ def test_a_play_brings_a_member_and_takes_it_away(ansible, host, lab):
     assert new.name not in host.voters(cluster)
 
 
-def test_a_host_that_was_installed_anew(ansible, host, lab):
+def test_a_host_that_was_installed_anew(ansible, host, harness):
     """Its old member still votes, so etcd must not start: the play fails and names the way out, which Ansible goes."""
-    cluster = lab.cluster()
+    cluster = harness.cluster()
     cluster.single_use = True
     lost = follower(cluster)
     lost.kill()

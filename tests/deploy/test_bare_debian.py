@@ -7,7 +7,7 @@ import shutil
 
 import pytest
 from bare_debian import PROXY, SUITES, copy_repository
-from provisioning import README, release_notes, served
+from provisioning import README, release_notes, serve_directory
 
 from support.harness.secure_cluster import SecureCluster
 
@@ -70,7 +70,7 @@ def test_a_newcomer_replaces_a_dead_member(cluster, bare_debian, dist, tmp_path,
     given = {"CACERT": access.ca, "CERT": access.cert, "KEY": access.key, "ENDPOINTS": ",".join(access.endpoints)}
     steps = [line.replace("https://10.0.0.14:2380", new.peer_url) for line in typed(README) if " prod " in f"{line} "]
     assert [line.split()[1] for line in steps] == ["setup", "replace", "watch"]
-    with served(dist) as address:
+    with serve_directory(dist) as address:
         script = "\n".join(
             ("cd ~/memberflow", *installing(way, address), *steps[:2], start, steps[2], "memberflow down")
         )

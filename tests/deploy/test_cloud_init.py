@@ -15,7 +15,7 @@ import pytest
 import yaml
 from provisioning import EXAMPLES, run
 
-from support.harness.etcd_tools import unavailable
+from support.harness.etcd_tools import skip_unavailable
 
 USER_DATA = EXAMPLES / "cloud-init" / "user-data.yaml"
 CONFIG = yaml.safe_load(USER_DATA.read_text())
@@ -38,7 +38,7 @@ def cloud_config_schema(tmp_path_factory):
     """cloud-init's own schema, out of Debian's package."""
     folder = tmp_path_factory.mktemp("cloud-init")
     if not shutil.which("apt-get"):
-        unavailable("cloud-init's schema comes from a package of Debian")
+        skip_unavailable("cloud-init's schema comes from a package of Debian")
     command = ("apt-get", "download", "cloud-init")
     if run(*command, env={"PATH": "/usr/bin:/bin"}, cwd=folder).code:
         run("apt-get", "update", "--quiet", env={"PATH": "/usr/bin:/bin"})
@@ -110,9 +110,9 @@ class Boot:
         return text.replace("/usr/local/bin/memberflow", str(Path(sys.executable).with_name("memberflow")))
 
 
-def test_the_join_unit_makes_the_machine_a_voter(host, lab):
+def test_the_join_unit_makes_the_machine_a_voter(host, harness):
     """It starts etcd with the handover; where the machine has data it does nothing; without data it refuses."""
-    cluster = lab.cluster()
+    cluster = harness.cluster()
     new = cluster.new_member()
     boot = Boot(host, cluster, new)
     first = boot.run()

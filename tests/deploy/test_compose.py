@@ -18,7 +18,7 @@ from provisioning import ROOT, run
 
 from memberflow.local.processes import Child, clean_environment
 from support.harness.command import eventually
-from support.harness.etcd_tools import unavailable
+from support.harness.etcd_tools import skip_unavailable
 
 DEPLOY = ROOT / "deploy"
 SERVICES = yaml.safe_load((DEPLOY / "compose.yaml").read_text())["services"]
@@ -81,7 +81,7 @@ class Services:
 def services(tmp_path, etcd_binary):
     """The services that `docker compose up` starts, once they are healthy."""
     if os.geteuid() != 0:
-        unavailable("a network of its own needs root")
+        skip_unavailable("a network of its own needs root")
     made = Services(tmp_path, etcd_binary)
     try:
         for name, service in SERVICES.items():

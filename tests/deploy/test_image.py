@@ -11,7 +11,7 @@ import pytest
 from bare_debian import PROXY
 from provisioning import ROOT, run
 
-from support.harness.etcd_tools import unavailable
+from support.harness.etcd_tools import skip_unavailable
 
 MINUTES = 10 * 60
 BUILD = next(line for line in (ROOT / "docs" / "deploy.md").read_text().split("`") if line.startswith("docker build"))
@@ -21,7 +21,7 @@ BUILD = next(line for line in (ROOT / "docs" / "deploy.md").read_text().split("`
 def docker(engine_address):
     """Runs docker's command line."""
     if not shutil.which("docker"):
-        unavailable("docker's command line is not installed")
+        skip_unavailable("docker's command line is not installed")
     # Debian's docker has no BuildKit.
     env = {"DOCKER_HOST": engine_address, "DOCKER_BUILDKIT": "0", "PATH": os.environ["PATH"]}
     return lambda *words: run("docker", *words, env=env, cwd=ROOT, timeout=MINUTES)
@@ -64,9 +64,9 @@ def test_the_demo_runs_in_a_container(docker, memberflow_image, etcd_binary):
 @pytest.mark.timeout(2 * MINUTES)
 def test_a_worker_in_a_container_makes_a_voter(containers):
     """With no rights, a read-only file system, and as no known user. It stops by itself when the engine says so."""
-    containers.bring("etcd-4")
-    ended = containers.end_of("etcd-4")
-    assert (ended.code, ended.answer["outcome"]) == (0, "promoted"), ended
+    containers.add_member("etcd-4")
+    ended = containers.watch_change("etcd-4")
+    assert (ended.code, ended.json["outcome"]) == (0, "promoted"), ended
     worker = containers.worker
     assert worker.exec_run(["id", "-u"]).output.strip() == b"10001"
     worker.stop(timeout=30)

@@ -14,7 +14,7 @@ from pathlib import Path
 
 import pytest
 import yaml
-from provisioning import ROOT, page_line, run, uv
+from provisioning import ROOT, documented_command, run, uv
 
 MINUTES = 10 * 60
 SYSTEM = "/usr/local/bin:/usr/bin:/bin"
@@ -40,16 +40,18 @@ def test_every_file_is_in_the_checksums(dist):
     sums = dict(reversed(line.split()) for line in (dist / "SHA256SUMS").read_text().splitlines())
     files = {path.name for path in dist.iterdir() if not path.name.startswith(".")} - {"SHA256SUMS"}
     assert sums == {name: hashlib.sha256((dist / name).read_bytes()).hexdigest() for name in files}
-    assert run("sh", "-ec", page_line("sha256sum").removesuffix("&&"), env={"PATH": SYSTEM}, cwd=dist).code == 0
+    assert (
+        run("sh", "-ec", documented_command("sha256sum").removesuffix("&&"), env={"PATH": SYSTEM}, cwd=dist).code == 0
+    )
 
 
 def test_a_changed_file_is_not_installed(tmp_path):
     """The page's lines stop at a wrong checksum."""
-    install = page_line("install -D").replace("/usr/local/bin", str(tmp_path / "bin"))
+    install = documented_command("install -D").replace("/usr/local/bin", str(tmp_path / "bin"))
     file = tmp_path / install.split()[4]
     file.write_text("another program")
     (tmp_path / "SHA256SUMS").write_text(f"{hashlib.sha256(b'the program').hexdigest()}  {file.name}\n")
-    lines = f"{page_line('sha256sum')}\n{install}"
+    lines = f"{documented_command('sha256sum')}\n{install}"
     assert run("sh", "-c", lines, env={"PATH": SYSTEM}, cwd=tmp_path).code != 0
     assert not (tmp_path / "bin").exists()
 
@@ -87,13 +89,13 @@ def field(metadata, name):
 def test_the_self_contained_file_runs_by_itself(dist, empty, tmp_path):
     """With the system's Python alone, and with a home that is read-only, where SHIV_ROOT names a folder."""
     program = tmp_path / "bin" / "memberflow"
-    install = page_line("install -D").replace("/usr/local/bin/memberflow", str(program))
+    install = documented_command("install -D").replace("/usr/local/bin/memberflow", str(program))
     assert run("sh", "-ec", install, env=empty, cwd=dist).code == 0
     home = tmp_path / "home"
     home.mkdir(mode=0o500)
     env = {**empty, "HOME": str(home), "SHIV_ROOT": str(tmp_path / "unpacked")}
     told = run(program, "status", "--json", env=env)
-    assert told.answer["error"].startswith("there is no clusters file"), told
+    assert told.json["error"].startswith("there is no clusters file"), told
     assert not list(home.iterdir())
 
 

@@ -20,8 +20,8 @@ from provisioning import ROOT, Host, run
 from memberflow.local.processes import Child
 from memberflow.settings import cache_dir
 from support.harness.command import eventually
+from support.harness.core import Harness
 from support.harness.etcd_tools import GO_MODULES
-from support.harness.lab import Lab
 
 # The first run builds kubeadm: ten minutes of one core.
 BUILD_SECONDS = 10 * 60
@@ -91,7 +91,7 @@ class Node:
     def __post_init__(self) -> None:
         for folder in ("bin", "etc/kubernetes/pki/etcd"):
             (self.root / folder).mkdir(parents=True)
-        shutil.copy(self.host.lab.binary, self.root / "bin" / "etcd")
+        shutil.copy(self.host.harness.binary, self.root / "bin" / "etcd")
         command = self.root / "bin" / "kubeadm"
         command.write_text(f'#!/bin/sh\nexec {self.kubeadm} --rootfs {self.root} "$@"\n')
         command.chmod(0o755)
@@ -153,23 +153,23 @@ def nodes(host, kubeadm):
         first.run("for phase in 'certs all' 'etcd local'; do kubeadm init phase $phase --config node.yaml; done")
         first.start_etcd()
         text = blocks("The clusters file", "toml")[0].replace("/etc/kubernetes", f"{first.root}/etc/kubernetes")
-        host.lab.more_tables = f"{text}[clusters.k8s.policy]\nmin_voters = 1\n"
-        host.lab.write_clusters_file()
+        host.harness.more_tables = f"{text}[clusters.k8s.policy]\nmin_voters = 1\n"
+        host.harness.write_clusters_file()
         new.trust(first)
-        eventually(lambda: host.lab.run("status", "k8s", "--json").code == 0, "the first member")
+        eventually(lambda: host.harness.run("status", "k8s", "--json").code == 0, "the first member")
         yield made
     finally:
-        host.lab.more_tables = ""
+        host.harness.more_tables = ""
         for node in made:
             with suppress(subprocess.CalledProcessError):
                 node.stop()
 
 
-def voters(lab: Lab, new: Node) -> list[str]:
+def voters(harness: Harness, new: Node) -> list[str]:
     """The voters after the change of the new member, which ends well."""
-    end = lab.run("watch", "k8s", new.name, "--timeout", "50s", "--json")
+    end = harness.run("watch", "k8s", new.name, "--timeout", "50s", "--json")
     assert end.code == 0, (end, new.etcd and new.etcd.last_lines())
-    return list(end.answer["voters"])
+    return list(end.json["voters"])
 
 
 def start_etcd_alone(new: Node) -> None:
@@ -179,11 +179,11 @@ def start_etcd_alone(new: Node) -> None:
     new.start_etcd()
 
 
-def test_etcd_alone(nodes, lab):
+def test_etcd_alone(nodes, harness):
     """kubeadm starts the member with the configuration that `env` prints."""
     _, new = nodes
     start_etcd_alone(new)
-    assert voters(lab, new) == ["cp-1", "cp-4"]
+    assert voters(harness, new) == ["cp-1", "cp-4"]
 
 
 class ApiServer(BaseHTTPRequestHandler):
@@ -214,13 +214,13 @@ def admin_conf():
     server.server_close()
 
 
-def test_a_control_plane_node_joins_and_leaves(nodes, lab, admin_conf):
+def test_a_control_plane_node_joins_and_leaves(nodes, harness, admin_conf):
     """kubeadm finds the learner that memberflow has added, and starts it. Its reset finds no member to remove."""
     first, new = nodes
     for block in blocks("A control plane node joins"):
         first.run(block)
     join_by_kubeadm(new, admin_conf)
-    assert voters(lab, new) == ["cp-1", "cp-4"]
+    assert voters(harness, new) == ["cp-1", "cp-4"]
     for block in blocks("A node leaves"):
         first.run(block)
     (new.manifest.parent / "kube-apiserver.yaml").touch()  # what makes it a control plane node
@@ -228,7 +228,7 @@ def test_a_control_plane_node_joins_and_leaves(nodes, lab, admin_conf):
     assert (reset.code, "member was already removed" in reset.stderr) == (0, True), reset
 
 
-def test_a_dead_node_of_three_is_replaced(nodes, lab, kubeadm, admin_conf):
+def test_a_dead_node_of_three_is_replaced(nodes, harness, kubeadm, admin_conf):
     """kubeadm finds the learner that the replacement has added. The page's second block needs an API server."""
     first, new = nodes
     others = [Node(first.host, kubeadm, name, number) for name, number in (("cp-2", 12), ("cp-3", 13))]
@@ -236,11 +236,11 @@ def test_a_dead_node_of_three_is_replaced(nodes, lab, kubeadm, admin_conf):
     for other in others:
         other.trust(first)
         start_etcd_alone(other)
-        assert other.name in voters(lab, other)
+        assert other.name in voters(harness, other)
     others[1].etcd.kill()
     first.run(blocks("One of three nodes is dead")[0])
     join_by_kubeadm(new, admin_conf)
-    assert voters(lab, new) == ["cp-1", "cp-2", "cp-4"]
+    assert voters(harness, new) == ["cp-1", "cp-2", "cp-4"]
 
 
 def join_by_kubeadm(new: Node, admin_conf: str) -> None:

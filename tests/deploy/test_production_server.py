@@ -10,21 +10,21 @@ import asyncio
 from pathlib import Path
 
 import pytest
-from promises.test_promises import *  # noqa: F403
-from temporal_engine import BUILD_SECONDS, Engine
+from production_temporal import BUILD_TIMEOUT, ProductionTemporal
+from guarantees.test_guarantees import *  # noqa: F403
 
 from memberflow.client.connect import connect, recent_pollers
 from memberflow.client.errors import UNAVAILABLE
 from memberflow.settings import Settings
-from support.harness.lab import Lab, dead_follower, eventually
+from support.harness.core import Harness, dead_follower, eventually
 
-pytestmark = pytest.mark.timeout(BUILD_SECONDS)
+pytestmark = pytest.mark.timeout(BUILD_TIMEOUT)
 
 
 @pytest.fixture(scope="module")
 def engine(tmp_path_factory):
     """The server of the page."""
-    made = Engine(tmp_path_factory.mktemp("engine"))
+    made = ProductionTemporal(tmp_path_factory.mktemp("engine"))
     try:
         made.start()
         yield made
@@ -33,50 +33,50 @@ def engine(tmp_path_factory):
 
 
 @pytest.fixture(scope="module")
-def shared_lab(tmp_path_factory, etcd_binary, engine):
+def shared_harness(tmp_path_factory, etcd_binary, engine):
     """As for the other tests, but with this server."""
-    lab = Lab(tmp_path_factory.mktemp("lab"), etcd_binary, engine)
-    lab.write_clusters_file()
-    lab.worker = lab.another_worker()
-    eventually(lambda: "worker runs" in lab.worker.log_text(), "the worker")
-    yield lab
-    lab.close()
+    harness = Harness(tmp_path_factory.mktemp("harness"), etcd_binary, engine)
+    harness.write_clusters_file()
+    harness.worker = harness.start_extra_worker()
+    eventually(lambda: "worker started" in harness.worker.log_text(), "the worker")
+    yield harness
+    harness.close()
 
 
-def test_the_page_leads_to_a_worker_that_answers(lab):
-    cluster = lab.cluster()
-    end = lab.run("doctor", "--json")
-    levels = {row["check"]: row["level"] for row in end.answer["checks"]}
+def test_the_page_leads_to_a_worker_that_answers(harness):
+    cluster = harness.cluster()
+    end = harness.run("doctor", "--json")
+    levels = {row["check"]: row["level"] for row in end.json["checks"]}
     assert (end.code, levels["workers"], levels[f"cluster {cluster.name}"]) == (0, "ok", "ok"), end
 
 
-def test_a_dead_member_is_replaced_while_temporal_lists_nothing(lab, engine):
+def test_a_dead_member_is_replaced_while_temporal_lists_nothing(harness, engine):
     """By its name the change waits, and tells the command that works: the one with its ID."""
-    cluster = lab.cluster(fresh=True)
+    cluster = harness.cluster(fresh=True)
     dead, new = dead_follower(cluster), cluster.new_member()
     gone = cluster.id_of(dead)
-    with engine.without_list():
+    with engine.without_visibility():
         by_name = cluster.replace(dead.name, new).command
         command = f"`memberflow replace {cluster.name} {gone} {new.name} --peer-url {new.peer_url}`"
-        eventually(lambda: command in by_name.said(), "the command")
-        assert lab.run("cancel", cluster.name, new.name).code == 0
+        eventually(lambda: command in by_name.stderr_so_far(), "the command")
+        assert harness.run("cancel", cluster.name, new.name).code == 0
         by_name.wait()
         replacement = cluster.replace(gone, new)
         replacement.start_member()
         end = replacement.wait()
-        doctor = lab.run("doctor", "--json")
-    assert (end.code, end.answer["outcome"]) == (0, "replaced"), end
-    failed = [row["check"] for row in doctor.answer["checks"] if row["level"] == "fail"]
+        doctor = harness.run("doctor", "--json")
+    assert (end.code, end.json["outcome"]) == (0, "replaced"), end
+    failed = [row["check"] for row in doctor.json["checks"] if row["level"] == "fail"]
     assert (doctor.code, failed) == (3, ["list of changes"]), doctor
 
 
-def test_a_command_says_that_the_database_is_away(lab, engine):
+def test_a_command_says_that_the_database_is_away(harness, engine):
     """Whom to ask, and whether its change has begun. Nothing of the SDK stands between its lines."""
     join = ("join", "prod", "etcd-4", "--peer-url", "http://127.0.0.1:9")
     with engine.without_database():
-        asked = [lab.command(*join, *more) for more in (("--dry-run",), ("--no-wait",))]
+        asked = [harness.command(*join, *more) for more in (("--dry-run",), ("--no-wait",))]
         ends = [command.wait() for command in asked]
-    eventually(lambda: lab.run("doctor").code != UNAVAILABLE, "Temporal to recover")
+    eventually(lambda: harness.run("doctor").code != UNAVAILABLE, "Temporal to recover")
     for end in ends:
         doing, what, hint = end.stderr.splitlines()
         begun = "The request may have arrived" if doing.startswith("starting") else "This command has begun nothing"

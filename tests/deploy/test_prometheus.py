@@ -11,7 +11,7 @@ import yaml
 from provisioning import ROOT, run
 
 from memberflow.local.processes import clean_environment
-from support.harness.etcd_tools import unavailable
+from support.harness.etcd_tools import skip_unavailable
 
 FOLDER = ROOT / "deploy" / "prometheus"
 RULES = yaml.safe_load((FOLDER / "memberflow.rules.yaml").read_text())["groups"][0]["rules"]
@@ -24,7 +24,7 @@ def promtool(tmp_path_factory):
     if found := shutil.which("promtool"):
         return found
     if not shutil.which("apt-get"):
-        unavailable("neither promtool nor apt-get is here")
+        skip_unavailable("neither promtool nor apt-get is here")
     folder = tmp_path_factory.mktemp("prometheus")
     subprocess.run(["apt-get", "download", "prometheus"], cwd=folder, check=True, capture_output=True, timeout=120)
     (package,) = folder.glob("prometheus_*.deb")

@@ -33,11 +33,11 @@ def hook():
 
 
 @pytest.mark.timeout(2 * MINUTES)
-def test_its_commands_run_in_one_shell(host, lab, hook):
+def test_its_commands_run_in_one_shell(host, harness, hook):
     """The first failure ends the shell. Before some of the commands a voter dies, or a join begins."""
-    cluster = lab.cluster(fresh=True)
+    cluster = harness.cluster(fresh=True)
     new, later = cluster.new_member("etcd-4"), cluster.new_member("etcd-5")
-    cluster.at_end.append(lambda: host.kill_pid_in(host.folder / "etcd-4.pid"))
+    cluster.cleanups.append(lambda: host.kill_pid_in(host.folder / "etcd-4.pid"))
     (host.folder / "etcdctl").symlink_to(tool("etcdctl"))
     scenes = {
         "memberflow replace prod": f"kill -9 {cluster.members[2].process.pid}\n",

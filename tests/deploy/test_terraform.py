@@ -8,7 +8,7 @@ import shutil
 
 from provisioning import EXAMPLES
 
-from support.harness.etcd_tools import unavailable
+from support.harness.etcd_tools import skip_unavailable
 
 TERRAFORM = EXAMPLES / "terraform"
 BINARY = shutil.which("tofu") or shutil.which("terraform")
@@ -50,7 +50,7 @@ class Terraform:
         }
         text = re.sub("|".join(values), lambda found: values[found[0]], MACHINES)
         (self.folder / "main.tf").write_text(text)
-        cluster.at_end.append(self._switch_off)
+        cluster.cleanups.append(self._switch_off)
         self.run("init")
 
     def run(self, *words, machines=("web-6",)):
@@ -64,7 +64,7 @@ class Terraform:
         lines = re.findall(r"^#   (until .*|systemctl .*)$", example, re.MULTILINE)
         folder = self.host.folder
         etcd = (
-            f"set -a; . {folder}/$1.env; exec {self.host.lab.binary} --data-dir {folder}/$1.etcd"
+            f"set -a; . {folder}/$1.env; exec {self.host.harness.binary} --data-dir {folder}/$1.etcd"
             " --listen-peer-urls http://$2:2380 --listen-client-urls http://$2:2379 --advertise-client-urls http://$2:2379"
         )
         changes = {
@@ -85,11 +85,11 @@ class Terraform:
             self.host.kill_pid_in(file)
 
 
-def test_a_replaced_machine_is_a_new_member(host, lab):
+def test_a_replaced_machine_is_a_new_member(host, harness):
     """Twice, and each time the old member leaves. Then the machine is taken away, and its member leaves before it."""
     if BINARY is None:
-        unavailable("neither tofu nor terraform is installed")
-    cluster = lab.cluster()
+        skip_unavailable("neither tofu nor terraform is installed")
+    cluster = harness.cluster()
     old = host.voters(cluster)
     terraform = Terraform(host, cluster)
     seen = set()
@@ -101,4 +101,4 @@ def test_a_replaced_machine_is_a_new_member(host, lab):
     terraform.run("plan", "-detailed-exitcode")
     terraform.run("apply", "-auto-approve", machines=())
     assert host.voters(cluster) == old
-    assert len(cluster.rows()) == len(old)
+    assert len(cluster.member_list()) == len(old)

@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from memberflow.etcd.connection import etcd3
-from support.harness.etcd_tools import unavailable
-from support.harness.lab import eventually
+from support.harness.core import eventually
+from support.harness.etcd_tools import skip_unavailable
 
 
 def test_a_member_that_dies_in_its_snapshot(containers):
@@ -16,7 +16,7 @@ def test_a_member_that_dies_in_its_snapshot(containers):
         client.put(f"fill/{number}", bytes(1_000_000))
     client.close()
     # With a twentieth of a core, the snapshot takes seconds.
-    new, other = containers.bring("etcd-4", cpu_quota=5_000), containers.members["etcd-3"]
+    new, other = containers.add_member("etcd-4", cpu_quota=5_000), containers.members["etcd-3"]
     eventually(lambda: b"receiving database snapshot" in new.logs(), "the snapshot")
     address = containers.address("etcd-4")
     new.kill()
@@ -26,26 +26,26 @@ def test_a_member_that_dies_in_its_snapshot(containers):
     new.start()  # the first free address is the other's
     other.start()
     assert containers.address("etcd-4") != address
-    end = containers.end_of("etcd-4")
-    assert (end.code, end.answer["outcome"], end.answer["verified"]) == (0, "promoted", True), end
+    end = containers.watch_change("etcd-4")
+    assert (end.code, end.json["outcome"], end.json["verified"]) == (0, "promoted", True), end
 
 
 def test_a_member_whose_container_is_gone(containers):
     """With its data, its name and its address. A new container replaces it, under the same name."""
-    members = containers.memberflow("status", "prod", "--json").answer["status"]["members"]
+    members = containers.memberflow("status", "prod", "--json").json["status"]["members"]
     [old] = [member["id"] for member in members if member["name"] == "etcd-2"]
     containers.members["etcd-2"].remove(force=True)
-    containers.bring("etcd-2", "replace", old)
-    end = containers.end_of("etcd-2")
-    assert (end.code, end.answer["outcome"], end.answer["verified"]) == (0, "replaced", True), end
-    assert "http://etcd-2:2379" in end.answer["voter_urls"]
+    containers.add_member("etcd-2", "replace", old)
+    end = containers.watch_change("etcd-2")
+    assert (end.code, end.json["outcome"], end.json["verified"]) == (0, "replaced", True), end
+    assert "http://etcd-2:2379" in end.json["voter_urls"]
 
 
 def test_ci_has_an_engine(monkeypatch):
     """Elsewhere, tests that miss one are skipped with the reason. On CI they fail."""
     monkeypatch.delenv("CI", raising=False)
     with pytest.raises(pytest.skip.Exception, match="no engine"):
-        unavailable("no engine")
+        skip_unavailable("no engine")
     monkeypatch.setenv("CI", "true")
     with pytest.raises(pytest.fail.Exception, match="no engine"):
-        unavailable("no engine")
+        skip_unavailable("no engine")

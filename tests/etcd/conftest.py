@@ -1,18 +1,18 @@
-"""Fixtures only."""
+"""Fixtures for the etcd client tests."""
 
 from __future__ import annotations
 
 import pytest
 import trustme
-from reach import client, looked, turn_on_auth
+from stub_members import client, enable_auth, try_check_status
 
-from support.harness.lab import eventually
+from support.harness.core import eventually
 from support.harness.member import Member
 
 
 @pytest.fixture
 def single(etcd_binary, tmp_path):
-    """One plain member, without a relay."""
+    """Run a single member without TLS, auth or a relay."""
     member = Member("alone", etcd_binary, tmp_path / "alone")
     member.start(
         {"ETCD_INITIAL_CLUSTER": f"alone={member.peer_url}", "ETCD_INITIAL_ADVERTISE_PEER_URLS": member.peer_url}
@@ -24,7 +24,7 @@ def single(etcd_binary, tmp_path):
 
 @pytest.fixture(scope="module")
 def tls(etcd_binary, tmp_path_factory):
-    """A member that wants client certificates, and the files for it."""
+    """Run a member that requires client certificates. Yield it, its directory and the client's TLS files."""
     folder = tmp_path_factory.mktemp("tls")
     authority = trustme.CA()
     authority.cert_pem.write_to_path(folder / "ca.crt")
@@ -46,18 +46,18 @@ def tls(etcd_binary, tmp_path_factory):
     )
     access = {"ca": folder / "ca.crt", "cert": folder / "client.crt", "key": folder / "client.key"}
     with client(member.client_url, **access) as etcd:
-        eventually(lambda: looked(etcd), "the member to serve")
+        eventually(lambda: try_check_status(etcd), "the member to serve")
     yield member, folder, access
     member.stop()
 
 
 @pytest.fixture
 def guarded(single, tmp_path):
-    """A member with auth on; its tokens live two seconds."""
+    """Return a member with auth enabled and a token TTL of two seconds."""
     single.stop()
     single.flags = ("--auth-token-ttl=2",)
     single.start()
     single.wait_until_serving()
-    turn_on_auth(single)
+    enable_auth(single)
     (tmp_path / "password").write_text("pass-of-root\n")
     return single

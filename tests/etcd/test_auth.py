@@ -6,7 +6,16 @@ import time
 from pathlib import Path
 
 import pytest
-from reach import Seeming, authenticated, client, expired, lenient, looked, turn_on_auth, turn_on_guest
+from stub_members import (
+    StubMember,
+    add_guest_user,
+    authenticate_count,
+    client,
+    enable_auth,
+    is_token_expired,
+    stub_with_anonymous_reads,
+    try_check_status,
+)
 
 from memberflow.etcd import rpc as called
 from memberflow.etcd.rpc import RpcClient, Token
@@ -16,8 +25,8 @@ from memberflow.membership.errors import ClusterUnreachable, InvalidConfiguratio
 from memberflow.membership.etcd import Access
 from memberflow.membership.etcd_errors import Kind
 from memberflow.membership.model import build_member_env
-from support.checks.etcd_errors import fails_as
-from support.harness.lab import eventually
+from support.checks.etcd_errors import raises_etcd_error
+from support.harness.core import eventually
 
 INVALID_TOKEN = "etcdserver: invalid auth token"
 WRONG_PASSWORD = "etcdserver: authentication failed, invalid user ID or password"
@@ -30,7 +39,7 @@ def test_auth_with_a_token_that_expires(guarded, tmp_path):
         first = etcd._calls.token
         # Whoever asks whether a token is still good renews it: so ask seldom.
         time.sleep(3)
-        eventually(lambda: expired(guarded, first.message), "the token to expire", pause=3)
+        eventually(lambda: is_token_expired(guarded, first.message), "the token to expire", pause=3)
         member = etcd.check_status() and etcd.add_learner(("http://127.0.0.1:7",), 5)
         assert member.is_learner
         assert first != etcd._calls.token
@@ -43,13 +52,13 @@ def test_a_token_lost_by_a_restart(guarded, tmp_path):
         guarded.kill()
         guarded.start()
         guarded.wait_until_serving()
-        assert eventually(lambda: looked(etcd), "a look after the restart").leader
+        assert eventually(lambda: try_check_status(etcd), "a look after the restart").leader
 
 
 @pytest.mark.parametrize(
     ("password", "expected", "told"),
     [
-        ("wrong", fails_as(Kind.AuthFailed), "authentication failed, invalid user ID or password"),
+        ("wrong", raises_etcd_error(Kind.AuthFailed), "authentication failed, invalid user ID or password"),
         (None, pytest.raises(InvalidConfiguration), "cannot read"),
     ],
 )
@@ -77,13 +86,13 @@ def test_a_password_file_from_windows(guarded, tmp_path):
 
 def test_no_credentials_where_they_are_needed(guarded):
     """Named by etcd's own error."""
-    with client(guarded.client_url) as etcd, fails_as(Kind.UserEmpty):
+    with client(guarded.client_url) as etcd, raises_etcd_error(Kind.UserEmpty):
         etcd.check_status()
 
 
 def test_who_may_change_members(guarded, single, tmp_path):
     """Only a user with the role root. Asked beforehand, in the same words as a change would be refused."""
-    turn_on_guest(guarded)
+    add_guest_user(guarded)
     (tmp_path / "guest").write_text("pass-of-guest")
     for user, file, refusal in (
         ("root", tmp_path / "password", None),
@@ -94,7 +103,7 @@ def test_who_may_change_members(guarded, single, tmp_path):
             if refusal is None:
                 etcd.check_access()
                 continue
-            with fails_as(refusal):
+            with raises_etcd_error(refusal):
                 etcd.check_access()
 
 
@@ -107,7 +116,7 @@ def test_without_auth_everybody_may_change_members(single):
 def test_a_change_whose_token_is_missing_is_not_told_to_name_a_user(guarded, tmp_path):
     """The file names one. The next look gets a token, so the change goes on."""
     calls = RpcClient(Access((guarded.client_url,), username="root", password_file=tmp_path / "password"))
-    with fails_as(Kind.InvalidAuthToken):
+    with raises_etcd_error(Kind.InvalidAuthToken):
         calls.send(guarded.client_url, "MemberPromote", rpc_pb2.MemberPromoteRequest(ID=1), 2)
 
 
@@ -125,14 +134,14 @@ def root(tmp_path):
 def neighbour(guarded, root, etcd_binary, tmp_path):
     """What answers where a learner of the guarded cluster says that it is: somebody else's etcd, with auth."""
     told = {"Authenticate": rpc_pb2.AuthenticateResponse(token="a neighbour's")}
-    server = Seeming(lambda method, _: told.get(method, INVALID_TOKEN))
+    server = StubMember(lambda method, _: told.get(method, INVALID_TOKEN))
     new = LocalMember("new", etcd_binary, tmp_path / "new", advertised=server.url)
     with client(guarded.client_url, **root) as etcd:
         etcd.check_status()
         added = etcd.add_learner((new.peer_url,), 5)
         new.start(build_member_env(etcd.members(), added.id, new.name).env())
         eventually(lambda: etcd.check_status().member(added.id).client_urls, "the learner to advertise it")
-    server.asked.clear()
+    server.requests.clear()
     yield server
     new.stop()
     server.close()
@@ -140,7 +149,7 @@ def neighbour(guarded, root, etcd_binary, tmp_path):
 
 def test_an_advertised_url_without_tls_gets_neither_password_nor_token(guarded, root, neighbour, monkeypatch):
     """The operator learns why the member is silent. Its refusal costs the cluster no Authenticate for each look."""
-    before = authenticated(guarded)
+    before = authenticate_count(guarded)
     with client(guarded.client_url, **root) as etcd:
         for _ in range(3):
             [reason] = etcd.check_status().silent.values()
@@ -149,31 +158,31 @@ def test_an_advertised_url_without_tls_gets_neither_password_nor_token(guarded, 
         etcd.check_status()
     wanted = "the member asks for a token, which goes to endpoints of the file and to TLS by the cluster's CA alone"
     assert reason == f"{neighbour.url}: {wanted}"
-    assert authenticated(guarded) == before + 1
+    assert authenticate_count(guarded) == before + 1
     assert neighbour.count("Status") >= 4
-    assert {token for _, token in neighbour.asked} == {""}
+    assert {token for _, token in neighbour.requests} == {""}
     assert neighbour.count("Authenticate") == 0
 
 
 def test_a_change_is_not_sent_with_a_token_to_an_advertised_url_without_tls(root):
     """The leader is not among the configured endpoints: the call would say the token to whatever listens there."""
-    leader = lenient(rpc_pb2.AuthenticateResponse(token="good"))
+    leader = stub_with_anonymous_reads(rpc_pb2.AuthenticateResponse(token="good"))
     calls = RpcClient(Access(("http://127.0.0.1:1",), **root))
     calls.token = Token("good", time.monotonic())
-    with fails_as(Kind.Untrusted):
+    with raises_etcd_error(Kind.Untrusted):
         calls.send(leader.url, "MemberPromote", rpc_pb2.MemberPromoteRequest(ID=1), 2)
-    assert leader.asked == []
+    assert leader.requests == []
     leader.close()
 
 
 def test_remembered_urls_get_the_password_only_with_tls(root):
     """A change carries them, and a forged request could name any."""
     calls = RpcClient(Access(("http://127.0.0.1:1",), **root))
-    server = lenient(rpc_pb2.AuthenticateResponse(token="good"))
-    with fails_as(Kind.Unreachable):
+    server = stub_with_anonymous_reads(rpc_pb2.AuthenticateResponse(token="good"))
+    with raises_etcd_error(Kind.Unreachable):
         calls.authenticate(["http://127.0.0.1:1", server.url])
     assert server.count("Authenticate") == 0
-    assert server.asked == []
+    assert server.requests == []
     server.close()
 
 
@@ -193,19 +202,19 @@ def test_a_change_never_authenticates(guarded, root, monkeypatch):
     with client(guarded.client_url, **root) as etcd:
         etcd.check_status()
         etcd._calls.token = None
-        before = authenticated(guarded)
-        with fails_as(Kind.InvalidAuthToken):
+        before = authenticate_count(guarded)
+        with raises_etcd_error(Kind.InvalidAuthToken):
             etcd.add_learner((next(urls),), 5)
-        assert authenticated(guarded) == before
+        assert authenticate_count(guarded) == before
         etcd.authenticate()
         etcd.authenticate()
-        assert authenticated(guarded) == before + 1
+        assert authenticate_count(guarded) == before + 1
         assert etcd.add_learner((next(urls),), 5).is_learner
         monkeypatch.setattr(called, "GOOD_FOR", 0)
         etcd.authenticate()
-        assert authenticated(guarded) == before + 2
+        assert authenticate_count(guarded) == before + 2
         etcd.authenticate(avoid=[guarded.client_url])
-        assert authenticated(guarded) == before + 2
+        assert authenticate_count(guarded) == before + 2
 
 
 def test_a_token_that_a_change_finds_refused_is_asked_for_anew(guarded, root):
@@ -213,10 +222,10 @@ def test_a_token_that_a_change_finds_refused_is_asked_for_anew(guarded, root):
     with client(guarded.client_url, **root) as etcd:
         etcd.check_status()
         etcd._calls.token = Token("forgotten", time.monotonic())
-        with fails_as(Kind.InvalidAuthToken):
+        with raises_etcd_error(Kind.InvalidAuthToken):
             etcd.promote("abc", 5)
         etcd.check_status()
-        with fails_as(Kind.MemberNotFound):
+        with raises_etcd_error(Kind.MemberNotFound):
             etcd.promote("abc", 5)
 
 
@@ -226,34 +235,34 @@ def test_a_user_where_auth_is_off(single, root):
         for _ in range(3):
             assert etcd.check_status().leader
         etcd.authenticate()
-        assert authenticated(single) == 1
-        turn_on_auth(single)
-        assert eventually(lambda: looked(etcd), "a look with a token").leader
-        with fails_as(Kind.MemberNotFound):
+        assert authenticate_count(single) == 1
+        enable_auth(single)
+        assert eventually(lambda: try_check_status(etcd), "a look with a token").leader
+        with raises_etcd_error(Kind.MemberNotFound):
             etcd.promote("abc", 5)
 
 
 def test_reads_that_pass_without_a_token_hide_no_wrong_password(root):
     """The preflight says it: no change could ever work."""
-    server = lenient(WRONG_PASSWORD)
+    server = stub_with_anonymous_reads(WRONG_PASSWORD)
     with client(server.url, **root) as etcd:
-        with fails_as(Kind.AuthFailed):
+        with raises_etcd_error(Kind.AuthFailed):
             etcd.check_status()
-        with fails_as(Kind.AuthFailed):
+        with raises_etcd_error(Kind.AuthFailed):
             etcd.authenticate()
     server.close()
 
 
 def test_reads_that_pass_without_a_token_get_one(root):
     """Once; and an Authenticate that fails for the moment spoils no read."""
-    server = lenient(rpc_pb2.AuthenticateResponse(token="good"))
+    server = stub_with_anonymous_reads(rpc_pb2.AuthenticateResponse(token="good"))
     with client(server.url, **root) as etcd:
         for _ in range(3):
             etcd.check_status()
     assert server.count("Authenticate") == 1
-    assert server.asked[-1] == ("MemberList", "good")
+    assert server.requests[-1] == ("MemberList", "good")
     server.close()
-    server = lenient("etcdserver: request timed out")
+    server = stub_with_anonymous_reads("etcdserver: request timed out")
     with client(server.url, **root) as etcd:
         assert etcd.check_status().leader
     server.close()
@@ -262,7 +271,7 @@ def test_reads_that_pass_without_a_token_get_one(root):
 def test_a_read_renews_once(root):
     """However often the new token is refused too."""
     told = {"Authenticate": rpc_pb2.AuthenticateResponse(token="good for nothing")}
-    server = Seeming(lambda method, _: told.get(method, INVALID_TOKEN))
+    server = StubMember(lambda method, _: told.get(method, INVALID_TOKEN))
     with client(server.url, **root) as etcd, pytest.raises(ClusterUnreachable, match="invalid auth token"):
         etcd.check_status()
     assert (server.count("Authenticate"), server.count("Status")) == (1, 4)

@@ -8,7 +8,7 @@ import threading
 import time
 
 import pytest
-from reach import Seeming, client
+from stub_members import StubMember, client
 
 from memberflow.etcd.connection import etcd3
 from memberflow.etcd.stubs import rpc_pb2
@@ -16,8 +16,8 @@ from memberflow.local import loopback
 from memberflow.local.processes import free_port
 from memberflow.membership.errors import ClusterUnreachable, InvalidConfiguration, WrongCluster
 from memberflow.membership.etcd_errors import Kind
-from support.checks.etcd_errors import fails_as
-from support.harness.lab import eventually
+from support.checks.etcd_errors import raises_etcd_error
+from support.harness.core import eventually
 from support.harness.relay import Fault
 
 
@@ -46,9 +46,9 @@ def test_etcd3s_own_client_works_with_todays_protobuf(single):
     eventually(lambda: not any("etcd3_watch" in thread.name for thread in threading.enumerate()), "the watch to end")
 
 
-def test_dead_endpoints_cost_nothing(lab):
+def test_dead_endpoints_cost_nothing(harness):
     """One that refuses, one that never answers, one that drops every packet: the look is as good as without."""
-    cluster = lab.cluster()
+    cluster = harness.cluster()
     mute = socket.create_server(("127.0.0.1", 0))
     refusing = f"http://127.0.0.1:{free_port()}"
     silent = f"http://127.0.0.1:{mute.getsockname()[1]}"
@@ -60,18 +60,18 @@ def test_dead_endpoints_cost_nothing(lab):
     mute.close()
 
 
-def test_one_endpoint_is_enough(lab):
+def test_one_endpoint_is_enough(harness):
     """The rest is discovered, asked, and compared."""
-    cluster = lab.cluster()
+    cluster = harness.cluster()
     with client(cluster.endpoints()[0]) as etcd:
         status = etcd.check_status()
         assert 3 == len(status.statuses) == len(status.readers)
         assert status.leader
 
 
-def test_connections_are_kept(lab):
+def test_connections_are_kept(harness):
     """One per endpoint, however many looks. Only the leader's page has one of its own each time."""
-    cluster = lab.cluster()
+    cluster = harness.cluster()
     with client(*cluster.endpoints()) as etcd:
         for _ in range(10):
             etcd.check_status()
@@ -81,14 +81,14 @@ def test_connections_are_kept(lab):
     assert opened == {name: 11 if name == leader else 1 for name in opened}
 
 
-def test_changes_go_to_the_leader_once(lab):
+def test_changes_go_to_the_leader_once(harness):
     """Whoever it is, with `hasleader`, without a retry."""
-    cluster = lab.cluster()
+    cluster = harness.cluster()
     new = cluster.new_member()
     with client(*cluster.endpoints()) as etcd:
         etcd.check_status()
         cluster.inject(Fault("MemberAdd", "unavailable"))
-        with fails_as(Kind.ConnectionLost):
+        with raises_etcd_error(Kind.ConnectionLost):
             etcd.add_learner((new.peer_url,), 5)
         assert {cluster.leader().name: 1} == {
             n: len(r.sent("MemberAdd")) for n, r in cluster.relays.items() if r.sent("MemberAdd")
@@ -96,19 +96,19 @@ def test_changes_go_to_the_leader_once(lab):
         assert ("hasleader", "true") in cluster.relays[cluster.leader().name].sent("MemberAdd")[0].metadata
 
 
-def test_without_a_look_no_change_is_sent(lab):
+def test_without_a_look_no_change_is_sent(harness):
     """Nobody knows the leader yet."""
-    with client(*lab.cluster().endpoints()) as etcd, fails_as(Kind.NoLeader):
+    with client(*harness.cluster().endpoints()) as etcd, raises_etcd_error(Kind.NoLeader):
         etcd.promote("abc", 1)
 
 
-def test_learners_are_never_asked_for_the_list(lab):
+def test_learners_are_never_asked_for_the_list(harness):
     """They would refuse, and a retry would find nobody else."""
-    cluster = lab.cluster()
+    cluster = harness.cluster()
     new = cluster.new_member()
     join = cluster.join(new, "--hold-before", "promote")
     join.start_member()
-    eventually(lambda: lab.held(cluster.workflow_id(new)), "the join to be held")
+    eventually(lambda: harness.held(cluster.workflow_id(new)), "the join to be held")
     with client(*cluster.endpoints(), new.advertised) as etcd:
         # After a snapshot, etcd keeps a new member's client port silent for seconds.
         eventually(lambda: len(etcd.check_status().statuses) == 4, "the learner's own word")
@@ -118,9 +118,9 @@ def test_learners_are_never_asked_for_the_list(lab):
     assert not cluster.relays[new.name].sent("MemberList")
 
 
-def test_a_list_is_not_read_through_a_member_to_avoid(lab):
+def test_a_list_is_not_read_through_a_member_to_avoid(harness):
     """A member that is being removed is not asked for anything."""
-    cluster = lab.cluster()
+    cluster = harness.cluster()
 
     def asked() -> dict[str, int]:
         return {name: len(relay.sent("MemberList")) for name, relay in cluster.relays.items()}
@@ -135,9 +135,9 @@ def test_a_list_is_not_read_through_a_member_to_avoid(lab):
     assert sum(asked().values()) == sum(before.values()) + 1
 
 
-def test_an_endpoint_of_another_cluster_is_an_error(lab, single):
+def test_an_endpoint_of_another_cluster_is_an_error(harness, single):
     """By its name, and with both IDs."""
-    cluster = lab.cluster()
+    cluster = harness.cluster()
     with (
         client(*cluster.endpoints(), single.client_url) as etcd,
         pytest.raises(WrongCluster, match=single.client_url),
@@ -145,9 +145,9 @@ def test_an_endpoint_of_another_cluster_is_an_error(lab, single):
         etcd.check_status()
 
 
-def test_a_member_that_advertises_another_clusters_address_is_silent(lab, single):
+def test_a_member_that_advertises_another_clusters_address_is_silent(harness, single):
     """Whose member answers there is no evidence of this cluster: not of its leader, its term or its list."""
-    cluster = lab.cluster()
+    cluster = harness.cluster()
     join = cluster.join(cluster.new_member(advertised=single.client_url), "--hold-before", "promote")
     join.start_member()
     learner = cluster.id_of(join.new)
@@ -160,7 +160,7 @@ def test_a_member_that_advertises_another_clusters_address_is_silent(lab, single
         assert learner not in status.statuses
         assert (cluster.id_of(cluster.leader()), ()) == (status.leader, status.list_conflicts)
         assert len(status.readers) == 3
-    lab.cancel(cluster.workflow_id(join.new))
+    harness.cancel(cluster.workflow_id(join.new))
     assert join.wait().code == 1
 
 
@@ -183,9 +183,9 @@ def test_a_worker_may_be_too_far_away():
     mute.close()
 
 
-def test_a_leader_that_is_not_agreed_on_is_none(lab):
+def test_a_leader_that_is_not_agreed_on_is_none(harness):
     """The members of the highest term decide; a frozen leader is silent, and a new one is found."""
-    cluster = lab.cluster(fresh=True)
+    cluster = harness.cluster(fresh=True)
     old = cluster.leader()
     old_id = cluster.id_of(old)
     with client(*cluster.endpoints()) as etcd:
@@ -216,7 +216,7 @@ def test_a_look_that_meets_an_election_reads_again():
             return next(lists)
         return rpc_pb2.StatusResponse(header=header, version="3.6.0", leader=next(leaders), raftTerm=2)
 
-    server = Seeming(answer)
+    server = StubMember(answer)
     with client(server.url) as etcd:
         assert etcd.check_status().leader == "2"
     server.close()

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from reach import client
+from stub_members import client
 
 from memberflow.etcd import connection, rpc
 from memberflow.etcd.client import EtcdClient

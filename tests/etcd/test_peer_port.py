@@ -9,11 +9,11 @@ from threading import Thread
 
 import pytest
 import trustme
-from reach import client
+from stub_members import client
 
 from memberflow.local.processes import free_port
 from memberflow.membership.etcd_errors import Kind
-from support.checks.etcd_errors import fails_as
+from support.checks.etcd_errors import raises_etcd_error
 
 
 class Server(ThreadingHTTPServer):
@@ -79,14 +79,14 @@ def test_the_cluster_of_a_peer_port(serve):
 @pytest.mark.parametrize("headers", [{}, {"X_Etcd_Cluster_ID": "not hex"}, {"X_Etcd_Cluster_ID": "c" * 100_000}])
 def test_other_answers_are_none(serve, headers):
     """Something else listens there."""
-    with fails_as(Kind.Unreachable):
+    with raises_etcd_error(Kind.Unreachable):
         asked(serve(**headers).url)
 
 
 def test_why_nothing_answers():
     """Each URL with its reason, and one deadline for all of them."""
     started = time.monotonic()
-    with fails_as(Kind.Unreachable, match="refused"):
+    with raises_etcd_error(Kind.Unreachable, match="refused"):
         asked(f"http://127.0.0.1:{free_port()}")
     assert time.monotonic() - started < 1
 
@@ -101,8 +101,8 @@ def test_an_https_peer_must_be_certified_by_the_clusters_authority(serve, tmp_pa
         known.cert_pem.write_to_path(tmp_path / name)
     url = server.url.replace("http:", "https:")
     assert asked(url, ca=tmp_path / "own") == "c0ffee"
-    with fails_as(Kind.Guarded, match="unable to get local issuer certificate"):
+    with raises_etcd_error(Kind.Guarded, match="unable to get local issuer certificate"):
         asked(url, ca=tmp_path / "other")
     context.verify_mode = ssl.CERT_REQUIRED  # as members with mTLS have it
-    with fails_as(Kind.Guarded):
+    with raises_etcd_error(Kind.Guarded):
         asked(url, ca=tmp_path / "own")

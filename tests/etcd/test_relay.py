@@ -6,20 +6,20 @@ import socket
 from contextlib import closing
 
 import pytest
-from reach import client
+from stub_members import client
 
 from memberflow.local import loopback
 from memberflow.local.processes import free_port
 from memberflow.membership.errors import ClusterUnreachable
 from memberflow.membership.etcd_errors import Kind
-from support.checks.etcd_errors import fails_as
-from support.harness.lab import eventually
+from support.checks.etcd_errors import raises_etcd_error
+from support.harness.core import eventually
 from support.harness.relay import Fault, Relay
 
 
-def test_plain_http_is_spoilt_too(lab):
+def test_plain_http_is_spoilt_too(harness):
     """Once the fault is used up, it works again."""
-    cluster = lab.cluster()
+    cluster = harness.cluster()
     relay = cluster.relays[cluster.leader().name]
     page = f"http://127.0.0.1:{relay.port}/debug/vars"
     assert b"raft.status" in loopback.get(page, timeout=5)
@@ -42,14 +42,14 @@ def test_its_end_closes_its_connections():
         assert connection.recv(1) == b""
 
 
-def test_a_change_is_known_by_its_member(lab):
+def test_a_change_is_known_by_its_member(harness):
     """Whatever became of its answer: peer URL and ID of an add, the ID of what follows."""
-    cluster = lab.cluster()
+    cluster = harness.cluster()
     new = cluster.new_member()
     with client(*cluster.endpoints()) as etcd:
         etcd.check_status()
         added = etcd.add_learner((new.peer_url,), 5)
-        with fails_as(Kind.LearnerNotReady):
+        with raises_etcd_error(Kind.LearnerNotReady):
             etcd.promote(added.id, 5)
         etcd.remove(added.id, 5)
     changes = [(c.subject, c.member_id, c.code) for c in cluster.changes()]
@@ -60,9 +60,9 @@ def test_a_change_is_known_by_its_member(lab):
     ]
 
 
-def test_a_call_that_its_caller_gives_up_has_ended(lab):
+def test_a_call_that_its_caller_gives_up_has_ended(harness):
     """A call that counts as under way for ever would look like one that came later."""
-    cluster = lab.cluster()
+    cluster = harness.cluster()
     relay = cluster.relays[cluster.leader().name]
     relay.inject(Fault("Status", "delay", seconds=60))
     with client(*cluster.endpoints()) as etcd:
@@ -71,9 +71,9 @@ def test_a_call_that_its_caller_gives_up_has_ended(lab):
     eventually(lambda: given_up.ended, "the relay to hear that the caller gave up", 5)
 
 
-def test_a_fault_tells_whether_it_was_used(lab):
+def test_a_fault_tells_whether_it_was_used(harness):
     """One that no call came for was no trouble to anybody."""
-    cluster = lab.cluster()
+    cluster = harness.cluster()
     cluster.inject(Fault("Status", "refuse", times=1), Fault("MemberRemove", "lose"))
     with client(*cluster.endpoints()) as etcd, pytest.raises(ClusterUnreachable):
         etcd.check_status()

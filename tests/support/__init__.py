@@ -1,1 +1,1 @@
-"""What several test folders share: real parts, faults, an etcd in memory, and checks."""
+"""Shared test support: the harness, fault injection, a fake etcd, and checks."""

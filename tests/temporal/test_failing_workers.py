@@ -12,7 +12,7 @@ from memberflow.client.change_status import read_change_status
 from memberflow.client.control import cancel_pending_error
 from memberflow.client.errors import UNAVAILABLE
 from memberflow.messages.ids import change_id
-from support.fake_etcd.scenes import until
+from support.fake_etcd.scenarios import until
 
 
 @workflow.defn(name="JoinMember", sandboxed=False)

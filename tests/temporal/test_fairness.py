@@ -14,16 +14,16 @@ from memberflow.membership.policy import Policy
 from memberflow.messages.queues import URGENT
 from memberflow.messages.requests import JoinRequest
 from memberflow.settings import Settings, quiet_runtime
-from support.fake_etcd.cluster import MemoryCluster
-from support.fake_etcd.faulty import MemoryClusters
-from support.fake_etcd.scenes import Scene, url
+from support.fake_etcd.cluster import FakeCluster
+from support.fake_etcd.faulty import FakeClusters
+from support.fake_etcd.scenarios import Scenario, url
 from support.harness.dev_server import DevServer
 from worker import make_workers, running
 
 BURST = 300
 
 
-async def start_join(made: Scene, name: str):
+async def start_join(made: Scenario, name: str):
     """As the command line does."""
     request = JoinRequest(cluster=made.name, name=name, peer_urls=(url(name),))
     handle, _ = await start(made.client, Settings("q", Path("none"), {}), request)
@@ -49,15 +49,15 @@ async def test_a_burst_of_one_cluster_holds_up_no_other_cluster(tmp_path):
     """A join that was asked for last is done before the burst has its answers. Without fairness it is last."""
     server = DevServer(tmp_path, extra_args=FAIRNESS)
     client = await server.start(quiet_runtime())
-    clusters = MemoryClusters("q")
+    clusters = FakeClusters("q")
     busy, calm = (
-        Scene(
-            client, "q", name, clusters.add(name, MemoryCluster(3), Policy()), clusters.etcds[name], clusters.policies
+        Scenario(
+            client, "q", name, clusters.add(name, FakeCluster(3), Policy()), clusters.etcds[name], clusters.policies
         )
         for name in ("busy", "calm")
     )
     clusters.allows["busy"] = Allow(operations=("remove",))
-    calm.starts_as("etcd-9")
+    calm.auto_start_learner_as("etcd-9")
     burst = await asyncio.gather(*(start_join(busy, f"etcd-{n}") for n in range(50, 50 + BURST)))
     join = await start_join(calm, "etcd-9")
     async with running(make_workers(client, clusters, "q", ["q"])):

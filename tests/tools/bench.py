@@ -33,10 +33,10 @@ from memberflow.local.etcd_cluster import LocalMember
 from memberflow.messages.queues import TASK_QUEUE
 from memberflow.messages.requests import JoinRequest
 from memberflow.settings import Settings, cache_dir, quiet_runtime
-from support.fake_etcd.scenes import handover_of
-from support.harness.bare_client import naive_join
+from support.fake_etcd.scenarios import wait_for_member_env
+from support.harness.core import Cluster, Harness
 from support.harness.dev_server import DevServer
-from support.harness.lab import Cluster, Lab
+from support.harness.naive_client import naive_join
 from support.harness.relay import Fault
 
 RUNS = int(os.environ.get("RUNS", "5"))
@@ -134,7 +134,7 @@ def lose(kind: str) -> Callable[[Cluster, dict[str, float]], None]:
     """The answer to the promote gets lost in this way."""
 
     def spoil(cluster: Cluster, moments: dict[str, float]) -> None:
-        cluster.inject(Fault("MemberPromote", kind, answered=lambda: moments.setdefault("lost", time.monotonic())))
+        cluster.inject(Fault("MemberPromote", kind, on_response=lambda: moments.setdefault("lost", time.monotonic())))
 
     return spoil
 
@@ -142,7 +142,7 @@ def lose(kind: str) -> Callable[[Cluster, dict[str, float]], None]:
 def kill_the_leader(cluster: Cluster, moments: dict[str, float]) -> None:
     """As the promote reaches it."""
     leader = cluster.leader()
-    cluster.relays[leader.name].inject(Fault("MemberPromote", "pass", arrives=leader.kill))
+    cluster.relays[leader.name].inject(Fault("MemberPromote", "pass", on_request=leader.kill))
 
 
 CASES = (
@@ -162,9 +162,9 @@ CASES = (
 )
 
 
-async def measure(lab: Lab, case: Case) -> Run:
-    cluster = lab.cluster()
-    lab.write_clusters_file()
+async def measure(harness: Harness, case: Case) -> Run:
+    cluster = harness.cluster()
+    harness.write_clusters_file()
     if case.megabytes and not holds_data(cluster):
         await asyncio.to_thread(cluster.fill, case.megabytes)
     if case.keys:
@@ -178,11 +178,11 @@ async def measure(lab: Lab, case: Case) -> Run:
     if case.bare:
         assert await asyncio.to_thread(naive_join, cluster, new) == "promoted"
     else:
-        events = await join(lab, cluster, new, moments, case.late)
+        events = await join(harness, cluster, new, moments, case.late)
     await asyncio.to_thread(observer.join, 20)
     run = Run(seconds(new, observer, moments), events=events)
     run.count(cluster)
-    await asyncio.to_thread(lab.clean_up)
+    await asyncio.to_thread(harness.clean_up)
     return run
 
 
@@ -205,18 +205,18 @@ def holds_data(cluster: Cluster) -> bool:
         client.close()
 
 
-async def join(lab: Lab, cluster: Cluster, new: LocalMember, moments: dict[str, float], late: float) -> int:
+async def join(harness: Harness, cluster: Cluster, new: LocalMember, moments: dict[str, float], late: float) -> int:
     """Runs the join on a new worker; its history's length."""
-    settings = Settings(TASK_QUEUE, lab.clusters_file, {"target_host": lab.server.address})
-    worker = lab.another_worker()
+    settings = Settings(TASK_QUEUE, harness.clusters_file, {"target_host": harness.server.address})
+    worker = harness.start_extra_worker()
     try:
-        assert await workflow_pollers(lab.server.client, settings.task_queue, patience=30)
+        assert await workflow_pollers(harness.server.client, settings.task_queue, patience=30)
         for relay in cluster.relays.values():
             relay.calls.clear()
             relay.connections = 0
         request = JoinRequest(cluster=cluster.name, name=new.name, peer_urls=(new.peer_url,))
-        handle, _ = await start(lab.server.client, settings, request)
-        member_env = await handover_of(handle)
+        handle, _ = await start(harness.server.client, settings, request)
+        member_env = await wait_for_member_env(handle)
         await asyncio.sleep(late)
         new.start(member_env.env())
         outcome = await handle.result()
@@ -268,12 +268,12 @@ def by_method(measured: dict[Case, list[Run]]) -> list[str]:
 async def bench() -> None:
     server = DevServer(Path(tempfile.mkdtemp(prefix="memberflow-bench-")))
     await server.start(quiet_runtime())
-    lab = Lab(server.folder, find_etcd(cache_dir(), print_stderr), server)
+    harness = Harness(server.folder, find_etcd(cache_dir(), print_stderr), server)
     try:
         cases = [case for case in CASES if any(word in case.name for word in ROWS)]
-        measured = {case: [await measure(lab, case) for _ in range(RUNS)] for case in cases}
+        measured = {case: [await measure(harness, case) for _ in range(RUNS)] for case in cases}
     finally:
-        lab.close()
+        harness.close()
         await server.stop()
     heads = (
         "",

@@ -11,12 +11,12 @@ from pathlib import Path
 
 from memberflow.local.binary import find_etcd
 from memberflow.settings import cache_dir, quiet_runtime
+from support.harness.core import Harness, eventually
 from support.harness.dev_server import DevServer
-from support.harness.lab import Lab, eventually
 
 
 @contextmanager
-def laboratory(name: str, end_timeout: float | None = None, env: dict[str, str] | None = None) -> Iterator[Lab]:
+def laboratory(name: str, end_timeout: float | None = None, env: dict[str, str] | None = None) -> Iterator[Harness]:
     """
     Temporal and a worker, whose logs stay in the folder of the laboratory.
 
@@ -27,15 +27,15 @@ def laboratory(name: str, end_timeout: float | None = None, env: dict[str, str] 
     server = DevServer(folder, persistent=True, extra_args=pauses)
     loop = asyncio.new_event_loop()
     loop.run_until_complete(_start(server))
-    lab = Lab(server.folder, find_etcd(cache_dir(), lambda text: print(text, file=sys.stderr)), server)
-    lab.end_timeout = end_timeout
-    lab.write_clusters_file()
-    lab.worker = worker = lab.another_worker(env)
-    eventually(lambda: "worker runs" in worker.log_text(), "the worker")
+    harness = Harness(server.folder, find_etcd(cache_dir(), lambda text: print(text, file=sys.stderr)), server)
+    harness.end_timeout = end_timeout
+    harness.write_clusters_file()
+    harness.worker = worker = harness.start_extra_worker(env)
+    eventually(lambda: "worker started" in worker.log_text(), "the worker")
     try:
-        yield lab
+        yield harness
     finally:
-        lab.close()
+        harness.close()
         loop.run_until_complete(server.stop())
 
 

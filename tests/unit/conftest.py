@@ -1,12 +1,12 @@
-"""Fixtures of the unit tests."""
+"""Fixtures for the unit tests."""
 
 from __future__ import annotations
 
 import pytest
-from worker_folder import Worker
+from config_directory import ConfigDirectory
 
 
 @pytest.fixture
 def worker(tmp_path):
-    """An empty folder for a clusters file."""
-    return Worker(tmp_path)
+    """Return an empty directory for a worker's clusters file."""
+    return ConfigDirectory(tmp_path)

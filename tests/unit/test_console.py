@@ -7,7 +7,7 @@ from dataclasses import replace
 from types import SimpleNamespace
 
 import pytest
-from made_up_looks import voter
+from status_builders import voter
 from temporalio.api.workflowservice.v1 import DescribeTaskQueueResponse
 
 from memberflow.cli import terminal

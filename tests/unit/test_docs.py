@@ -13,7 +13,7 @@ from typer.main import get_command
 from memberflow.__main__ import app
 from memberflow.client import errors as codes
 from memberflow.membership.failures import Failure, runbook
-from support.harness.etcd_versions import MINORS, exact
+from support.harness.etcd_versions import MINORS, patch_version
 from tools.write_reference import PAGES, render, schemas
 
 ROOT = Path(__file__).parents[2]
@@ -212,7 +212,7 @@ def test_each_row_about_security_names_its_test():
 def test_the_page_of_versions_names_the_releases_that_the_tests_build():
     """It says with which ones changes are tried."""
     page = (ROOT / "docs" / "versions.md").read_text()
-    assert [minor for minor in MINORS if exact(minor) not in page] == []
+    assert [minor for minor in MINORS if patch_version(minor) not in page] == []
 
 
 # ---- the changelog ----

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 import pytest
-from made_up_looks import cluster, voter
+from status_builders import cluster, voter
 
 from memberflow.membership.checks import (
     check_configured_endpoints,

@@ -5,8 +5,8 @@ from __future__ import annotations
 from dataclasses import replace
 
 import pytest
-from made_up_looks import LOOSE, asked, checked, cluster, context, the, voter
 from pydantic import TypeAdapter, ValidationError
+from status_builders import LOOSE, cluster, context, replace_checks, replace_request, verdict_named, voter
 
 from activities.peer_urls import normalize_peer_urls
 from memberflow.membership.failures import Failure
@@ -44,10 +44,10 @@ def test_a_place_of_its_own(url):
 
 def test_a_replacement_takes_over_a_peer_url_and_no_client_url():
     """The old member makes room at the one; at another one's client URL the new member could not serve its peers."""
-    good = asked(old="3", name="etcd-3", url="http://10.0.0.3:2380")
-    assert the("join", checked(cluster(3), good)).kind == "ok"
-    bad = asked(old="3", url="http://10.0.0.2:2379")
-    assert the("join", checked(cluster(3), bad)).name == Failure.PEER_URL_CONFLICT
+    good = replace_request(old="3", name="etcd-3", url="http://10.0.0.3:2380")
+    assert verdict_named("join", replace_checks(cluster(3), good)).kind == "ok"
+    bad = replace_request(old="3", url="http://10.0.0.2:2379")
+    assert verdict_named("join", replace_checks(cluster(3), bad)).name == Failure.PEER_URL_CONFLICT
 
 
 def test_a_name_with_the_addresses_of_two_members_is_neither_of_them():
@@ -68,7 +68,7 @@ def test_a_name_with_the_addresses_of_two_members_is_neither_of_them():
 
 def test_a_loopback_address_among_others_is_warned_of():
     """Each member would dial itself; where all are on one machine there is nothing to say."""
-    warned = the("new address", check_join(cluster(3), context(policy=LOOSE, url="http://127.0.0.1:2380")))
+    warned = verdict_named("new address", check_join(cluster(3), context(policy=LOOSE, url="http://127.0.0.1:2380")))
     assert (warned.kind, "http://127.0.0.1:2380" in warned.message) == ("warn", True)
     assert "new address" not in [c.name for c in check_join(LOCAL, context(url="http://127.0.0.1:3380"))]
     assert "new address" not in [c.name for c in check_join(cluster(3), context())]
@@ -77,7 +77,7 @@ def test_a_loopback_address_among_others_is_warned_of():
 def test_the_port_for_clients_is_warned_of():
     """The join would wait for ever. Where a voter has that port for its peers, it is no mistake."""
     url = "http://10.0.0.9:2379"
-    warned = the("new address", check_join(cluster(3), context(policy=LOOSE, url=url)))
+    warned = verdict_named("new address", check_join(cluster(3), context(policy=LOOSE, url=url)))
     assert (warned.kind, f"{url} has etcd's port for clients" in warned.message) == ("warn", True)
     swapped = Member("1", "etcd-1", ("http://10.0.0.1:2379",), ("http://10.0.0.1:2380",), is_learner=False)
     assert "new address" not in [c.name for c in check_join(replace(cluster(1), members=(swapped,)), context(url=url))]

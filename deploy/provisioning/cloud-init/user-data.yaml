@@ -1,8 +1,8 @@
 #cloud-config
-# A machine that becomes a member of an etcd cluster when it boots for the first time. Its image has etcd, Python 3.11 or
-# later, the user etcd, and the certificates that etcd.env names. It gets Temporal's address and no etcd credentials.
+# Joins a machine to an etcd cluster on first boot. The machine image must contain etcd, Python 3.11 or later, an `etcd`
+# user, and the certificates referenced in etcd.env. memberflow needs only the Temporal address here, no etcd credentials.
 write_files:
-  # The name and the address of this machine, and where Temporal is. Its address is also in three lines of etcd.env.
+  # Per-machine settings and the Temporal address. The machine's IP address also appears three times in etcd.env.
   - path: /etc/memberflow/machine.env
     content: |
       CLUSTER=prod
@@ -25,7 +25,7 @@ write_files:
       ETCD_PEER_TRUSTED_CA_FILE=/etc/etcd/tls/ca.crt
       ETCD_PEER_CLIENT_CERT_AUTH=true
 
-  # Enabled by the join below, and not before: without a handover there is no member to start.
+  # memberflow-join.service enables this unit, because etcd cannot start until the member env has been written.
   - path: /etc/systemd/system/etcd.service
     content: |
       [Unit]
@@ -35,11 +35,11 @@ write_files:
 
       [Service]
       Type=notify
-      # etcd is ready once it has the whole snapshot. After 90 s, systemd would kill it in the middle of a large one.
+      # etcd reports ready only after receiving the snapshot. The default 90s timeout would interrupt a large transfer.
       TimeoutStartSec=infinity
       User=etcd
       EnvironmentFile=/etc/etcd/etcd.env
-      # Counts at the first start alone. From then on the data directory says who the member is.
+      # The member env applies only to the first start. After that, the data directory determines the member's identity.
       EnvironmentFile=/etc/etcd/join.env
       ExecStart=/usr/local/bin/etcd
       StateDirectory=etcd
@@ -54,15 +54,15 @@ write_files:
       [Install]
       WantedBy=multi-user.target
 
-  # Active when the member is a voter. It may run at every boot: a member that has data joins no more.
+  # Becomes active once the member is a voter. Safe to run on every boot: it is skipped if the member already has data.
   - path: /etc/systemd/system/memberflow-join.service
     content: |
       [Unit]
-      Description=This machine becomes a voter of its etcd cluster
+      Description=Join this machine to its etcd cluster
       Wants=network-online.target
       After=network-online.target
       ConditionPathExists=!/var/lib/etcd/member
-      # Temporal or the workers may be away for long: never give up.
+      # Never stop retrying, because Temporal or the workers can be unavailable for a long time.
       StartLimitIntervalSec=0
 
       [Service]
@@ -71,22 +71,22 @@ write_files:
       TimeoutStartSec=infinity
       EnvironmentFile=/etc/memberflow/machine.env
       ExecStart=/bin/sh -c '/usr/local/bin/memberflow join "$$CLUSTER" "$$NAME" --peer-url "$$PEER_URL" --until added --env-file /etc/etcd/join.env --json >/run/memberflow-join.json'
-      # A voter without data must not start under its old ID.
-      ExecStart=/bin/sh -c '! grep -q already-voter /run/memberflow-join.json || [ -e /var/lib/etcd/member ] || { echo "$$NAME is a voter already, and its data is gone: replace it under a new name"; exit 5; }'
+      # A voter that has lost its data must not start under its old member ID.
+      ExecStart=/bin/sh -c '! grep -q already-voter /run/memberflow-join.json || [ -e /var/lib/etcd/member ] || { echo "Error: $$NAME is already a voter, but its data directory is missing. Replace it with a member that has a new name."; exit 5; }'
       ExecStart=/bin/systemctl enable --now --no-block etcd.service
       ExecStart=/usr/local/bin/memberflow watch ${CLUSTER} ${NAME}
       Restart=on-failure
       RestartSec=10
-      # A failure or a cancel (1), a wrong configuration (2) and a refusal (5) stay until somebody acts.
+      # These exit codes need an operator: 1 (failed or cancelled), 2 (invalid configuration) and 5 (refused).
       RestartPreventExitStatus=1 2 5
 
       [Install]
       WantedBy=multi-user.target
 
 runcmd:
-  # cloud-init makes one script of these lines. Without this one it would go on after a wrong checksum.
+  # cloud-init runs these lines as one script, which would otherwise continue after a checksum mismatch.
   - set -e
-  # The self-contained file of `make dist`, and its line of SHA256SUMS.
+  # Download the self-contained executable built by `make dist`. Copy its checksum from SHA256SUMS.
   - curl --fail --silent --show-error --location --output /usr/local/bin/memberflow https://packages.example/memberflow-0.1.0-linux-x86_64.pyz
   - echo "0000000000000000000000000000000000000000000000000000000000000000  /usr/local/bin/memberflow" | sha256sum --check
   - chmod 0755 /usr/local/bin/memberflow

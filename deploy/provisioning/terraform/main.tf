@@ -1,4 +1,4 @@
-# A module that keeps an etcd cluster's members as your machines are. The cluster runs already. For example:
+# Keeps the membership of an existing etcd cluster in sync with your machines. For example:
 #
 #   module "members" {
 #     source  = "./terraform"
@@ -6,29 +6,30 @@
 #     members = { for machine in aws_instance.etcd : machine.id => "https://${machine.private_ip}:2380" }
 #   }
 #
-# A new machine joins before an old one leaves, and an old machine goes after its member. `destroy` ends the cluster: its
-# machines go at once.
+# New members join before old members are removed, and an old machine is destroyed only after its member has been
+# removed. `terraform destroy` does not remove members: it destroys all machines at once, and the cluster with them.
 #
-# All other members leave, too, also one that somebody has added by hand. No plan can show them. So ask first, with the
-# members of the plan, a name and a peer URL in each line: `memberflow apply prod --from members.txt --prune --dry-run`.
+# Warning: every member that is not in `members` is removed, including members added by hand, and `terraform plan` cannot
+# show these removals. To preview them, write the planned members to a file, one "NAME PEER_URL" per line, and run
+# `memberflow apply prod --from members.txt --prune --dry-run`.
 #
-# Each machine waits at its first boot for the values with which its etcd has to start:
+# On first boot, each machine must wait for its member env and then start etcd:
 #
 #   until memberflow env prod "$(cat /var/lib/cloud/data/instance-id)" --env-file /etc/etcd/join.env; do sleep 5; done
 #   systemctl enable --now etcd
 #
-# These machines, and the host that runs OpenTofu or Terraform, have `memberflow` on PATH and TEMPORAL_ADDRESS set.
+# The machines and the host that runs Terraform or OpenTofu need `memberflow` on PATH and TEMPORAL_ADDRESS set.
 terraform {
   required_version = ">= 1.4"
 }
 
 variable "cluster" {
-  description = "name of the cluster in the workers' clusters file"
+  description = "Name of the cluster in the workers' clusters file."
   type        = string
 }
 
 variable "members" {
-  description = "peer URL of every member, by its name. A new machine has a new name and a new address"
+  description = "Map of member names to peer URLs. A replacement machine must have a new name and a new address."
   type        = map(string)
 }
 
@@ -43,7 +44,7 @@ resource "terraform_data" "members" {
     }
   }
 
-  # Terraform applies this to the machines as well: new ones are made first, and old ones go last.
+  # Terraform propagates this setting to the machines, so new ones are created first and old ones are destroyed last.
   lifecycle {
     create_before_destroy = true
   }

@@ -1,1 +1,1 @@
-"""Checks of promises: every acknowledged write is kept, nothing took effect twice, no learner is left."""
+"""Checks for the guarantees: no acknowledged write is lost, nothing is applied twice, no learner is orphaned."""

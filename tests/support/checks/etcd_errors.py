@@ -1,4 +1,4 @@
-"""An error that etcd must answer."""
+"""An assertion helper for etcd errors."""
 
 from __future__ import annotations
 
@@ -9,6 +9,6 @@ import pytest
 from memberflow.membership.etcd_errors import EtcdError, Kind
 
 
-def fails_as(*kinds: Kind, **more: Any) -> pytest.RaisesExc[EtcdError]:
-    """`pytest.raises` for these errors of etcd. Without any: for one that leaves open whether the call was applied."""
-    return pytest.raises(EtcdError, check=lambda e: e.kind in kinds or (not kinds and e.applied == "maybe"), **more)
+def raises_etcd_error(*kinds: Kind, **kwargs: Any) -> pytest.RaisesExc[EtcdError]:
+    """Return `pytest.raises` for the given error kinds or, if none are given, for any in-doubt error."""
+    return pytest.raises(EtcdError, check=lambda e: e.kind in kinds or (not kinds and e.applied == "maybe"), **kwargs)

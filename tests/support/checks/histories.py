@@ -1,4 +1,4 @@
-"""Everything that Temporal keeps of a workflow, as text."""
+"""Extracts all text that Temporal stores for a workflow."""
 
 from __future__ import annotations
 
@@ -7,14 +7,14 @@ import json
 from collections.abc import Iterator
 from typing import Any
 
-from support.harness.lab import Lab
+from support.harness.core import Harness
 
 
-def history(lab: Lab, workflow_id: str) -> Iterator[str]:
-    """A workflow's history as the Temporal CLI prints it, and each of its payloads."""
-    shown = lab.temporal("workflow", "show", "--workflow-id", workflow_id)
-    yield json.dumps(shown)
-    yield from payloads(shown)
+def history(harness: Harness, workflow_id: str) -> Iterator[str]:
+    """Yield the workflow's history as printed by the Temporal CLI, followed by each decoded payload."""
+    events = harness.temporal("workflow", "show", "--workflow-id", workflow_id)
+    yield json.dumps(events)
+    yield from payloads(events)
 
 
 def payloads(node: Any) -> Iterator[str]:

@@ -1,1 +1,1 @@
-"""An etcd cluster in memory that obeys the rules of the real one, and changes on it."""
+"""An in-memory fake of an etcd cluster, and helpers that run changes against it."""

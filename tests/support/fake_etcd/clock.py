@@ -1,10 +1,10 @@
-"""A clock that a test sets."""
+"""A fake clock."""
 
 from __future__ import annotations
 
 
 class Clock:
-    """Seconds, as of `time.monotonic`."""
+    """A replacement for `time.monotonic` that the test advances by setting `now`."""
 
     now = 1000.0
 

@@ -1,7 +1,7 @@
 """
-An etcd cluster in memory that obeys etcd's rules: the side of the servers.
+The server side of the fake etcd cluster.
 
-The contract suite holds it to a real one. It notes every moment in which quorum was lost.
+The contract tests verify that it behaves like real etcd. It records every commit that loses quorum.
 """
 
 from __future__ import annotations
@@ -23,14 +23,14 @@ CLUSTER_ID = "feed"
 T = TypeVar("T")
 
 
-def etcd_says(kind: Kind, code: str) -> EtcdError:
-    """The error with etcd's own text."""
+def etcd_error(kind: Kind, code: str) -> EtcdError:
+    """Return an error of the given kind, with etcd's own message."""
     return EtcdError(kind, kind.value.texts[0], code)
 
 
 @dataclass
-class Process:
-    """A member, and the process that it may or may not have."""
+class FakeMember:
+    """A cluster member and the state of its process."""
 
     id: str
     peer_urls: tuple[str, ...]
@@ -38,14 +38,14 @@ class Process:
     name: str = ""
     alive: bool = False
     match: int = 0
-    # Its client port takes calls and answers none: frozen, or, while it lives, silent after a snapshot.
-    mute: bool = False
-    # Requests that came while it was frozen.
+    # The client port accepts requests but never responds: the process is frozen, or blocked after a snapshot.
+    unresponsive: bool = False
+    # Requests received while frozen.
     buffer: list[Callable[[], object]] = field(default_factory=list)
 
     @property
     def frozen(self) -> bool:
-        return self.mute and not self.alive
+        return self.unresponsive and not self.alive
 
     @property
     def row(self) -> Member:
@@ -54,32 +54,32 @@ class Process:
 
 
 @dataclass
-class MemoryCluster:
-    """The servers' side: what all members agree on."""
+class FakeCluster:
+    """The replicated state of the fake cluster."""
 
     size: int = 3
     cluster_id: str = CLUSTER_ID
-    members: dict[str, Process] = field(default_factory=dict)
+    members: dict[str, FakeMember] = field(default_factory=dict)
     index: int = 20
     term: int = 2
     leader: str = ""
     lost_quorum: list[str] = field(default_factory=list)
     applied: list[tuple[str, str]] = field(default_factory=list)
     removed: set[str] = field(default_factory=set)
-    on_added: Callable[[Process], None] = lambda _: None
-    # Voters that call themselves learners, whatever the lists say (etcd#18347).
-    denying: set[str] = field(default_factory=set)
-    # Members that have raised NOSPACE. Their alarms outlive them.
+    on_added: Callable[[FakeMember], None] = lambda _: None
+    # Voters that report themselves as learners, contrary to the member list (etcd#18347).
+    misreporting_as_learner: set[str] = field(default_factory=set)
+    # Members that have raised NOSPACE. An alarm persists after its member is removed.
     full: set[str] = field(default_factory=set)
-    # Pairs of IDs: the first can't dial the second.
+    # Pairs of member IDs in which the first cannot dial the second.
     disconnected: set[tuple[str, str]] = field(default_factory=set)
 
     def __post_init__(self) -> None:
         self.lock = RLock()
-        self._undecided: Callable[[], None] | None = None
+        self._uncommitted: Callable[[], None] | None = None
         self._next_id = 0xA0
         for number in range(1, self.size + 1):
-            member = self._new((f"http://etcd-{number}:2380",), is_learner=False)
+            member = self._new_member((f"http://etcd-{number}:2380",), is_learner=False)
             member.name, member.alive, member.match = f"etcd-{number}", True, self.index
         self._elect()
 
@@ -94,24 +94,24 @@ class MemoryCluster:
     def kill(self, member_id: str) -> None:
         with self.lock:
             member = self.members[member_id]
-            member.alive = member.mute = False
+            member.alive = member.unresponsive = False
             member.buffer.clear()
             self._elect()
 
     def freeze(self, member_id: str) -> None:
         with self.lock:
             member = self.members[member_id]
-            member.alive, member.mute = False, True
+            member.alive, member.unresponsive = False, True
             self._elect()
 
     def revive(self, member_id: str) -> None:
-        """It is started again, or thawed: then the requests that it kept go to the leader of now."""
+        """Restart or thaw a member. Any requests that it buffered while frozen go to the current leader."""
         with self.lock:
             member = self.members[member_id]
-            member.alive, member.mute = True, False
+            member.alive, member.unresponsive = True, False
             self._elect()
-            if self.has_quorum() and self._undecided:
-                change, self._undecided = self._undecided, None
+            if self.has_quorum() and self._uncommitted:
+                change, self._uncommitted = self._uncommitted, None
                 self._commit(change)
             while member.buffer:
                 with suppress(MemberflowError):
@@ -119,15 +119,15 @@ class MemoryCluster:
 
     # ---- rules ----
 
-    def send(self, to: str, call: Callable[[], T]) -> T:
-        """A call to a member, which forwards it to the leader; a frozen one keeps it."""
-        receiver = self.members.get(to)
-        if receiver and receiver.frozen:
-            receiver.buffer.append(call)
-            raise etcd_says(Kind.DeadlineExceeded, "DEADLINE_EXCEEDED")
-        return call()
+    def send(self, to: str, request: Callable[[], T]) -> T:
+        """Send a request through the member `to`. A frozen member buffers it, and the client times out."""
+        recipient = self.members.get(to)
+        if recipient and recipient.frozen:
+            recipient.buffer.append(request)
+            raise etcd_error(Kind.DeadlineExceeded, "DEADLINE_EXCEEDED")
+        return request()
 
-    def voters(self) -> list[Process]:
+    def voters(self) -> list[FakeMember]:
         return [m for m in self.members.values() if not m.is_learner]
 
     def has_quorum(self) -> bool:
@@ -136,17 +136,17 @@ class MemoryCluster:
     def add_learner(self, peer_urls: tuple[str, ...]) -> Member:
         voters = self.voters()
         if len(voters) > 1 and sum(m.alive for m in voters) < quorum(len(voters) + 1):
-            raise etcd_says(Kind.Unhealthy, "UNAVAILABLE")
-        added: list[Process] = []
+            raise etcd_error(Kind.Unhealthy, "UNAVAILABLE")
+        added: list[FakeMember] = []
 
         def apply() -> None:
             if any(set(m.peer_urls) & set(peer_urls) for m in self.members.values()):
-                raise etcd_says(Kind.PeerURLExist, "FAILED_PRECONDITION")
+                raise etcd_error(Kind.PeerURLExist, "FAILED_PRECONDITION")
             if any(m.is_learner for m in self.members.values()):
                 raise EtcdError(
                     Kind.TooManyLearners, "etcdserver: too many learner members in cluster", "FAILED_PRECONDITION"
                 )
-            added.append(self._new(tuple(sorted(peer_urls)), is_learner=True))
+            added.append(self._new_member(tuple(sorted(peer_urls)), is_learner=True))
             self.applied.append(("add", added[0].id))
 
         self._propose(apply)
@@ -154,9 +154,9 @@ class MemoryCluster:
         return added[0].row
 
     def promote(self, member_id: str) -> None:
-        member = self._known(member_id)
-        if member.match / self.members[self._must_lead()].match < READY:
-            raise etcd_says(Kind.LearnerNotReady, "FAILED_PRECONDITION")
+        member = self._require_member(member_id)
+        if member.match / self.members[self._require_leader()].match < READY:
+            raise etcd_error(Kind.LearnerNotReady, "FAILED_PRECONDITION")
 
         def apply() -> None:
             if not member.is_learner:
@@ -169,13 +169,13 @@ class MemoryCluster:
         self._propose(apply)
 
     def remove(self, member_id: str) -> None:
-        member = self._known(member_id)
+        member = self._require_member(member_id)
         if not member.is_learner:
-            rest = [m for m in self.voters() if m is not member]
-            if not rest:
-                raise etcd_says(Kind.MemberNotEnoughStarted, "UNKNOWN")
-            if member.alive and sum(m.alive for m in rest) < quorum(len(rest)):
-                raise etcd_says(Kind.Unhealthy, "UNAVAILABLE")
+            remaining = [m for m in self.voters() if m is not member]
+            if not remaining:
+                raise etcd_error(Kind.MemberNotEnoughStarted, "UNKNOWN")
+            if member.alive and sum(m.alive for m in remaining) < quorum(len(remaining)):
+                raise etcd_error(Kind.Unhealthy, "UNAVAILABLE")
 
         def apply() -> None:
             del self.members[member_id]
@@ -184,15 +184,15 @@ class MemoryCluster:
 
         self._propose(apply)
 
-    def move_leader(self, member_id: str, asked: str = "") -> None:
-        """Nobody forwards it: the member that is asked must lead."""
+    def move_leader(self, member_id: str, recipient: str = "") -> None:
+        """Transfer leadership. etcd does not forward MoveLeader, so the recipient must be the leader."""
         member = self.members.get(member_id)
-        if asked not in ("", self.leader):
-            raise etcd_says(Kind.NotLeader, "FAILED_PRECONDITION")
-        if member_id == self._must_lead():
+        if recipient not in ("", self.leader):
+            raise etcd_error(Kind.NotLeader, "FAILED_PRECONDITION")
+        if member_id == self._require_leader():
             return
         if member is None or member.is_learner:
-            raise etcd_says(Kind.BadLeaderTransferee, "FAILED_PRECONDITION")
+            raise etcd_error(Kind.BadLeaderTransferee, "FAILED_PRECONDITION")
         if not member.alive or not self.has_quorum():
             raise EtcdError(
                 Kind.TimeoutLeaderTransfer, "etcdserver: request timed out, leader transfer took too long", "UNKNOWN"
@@ -204,7 +204,7 @@ class MemoryCluster:
         self._propose(lambda: None)
 
     def sync(self) -> None:
-        """Time passes: live members get what the leader has; a learner takes two rounds for it."""
+        """Replicate the leader's log to all live members. A learner needs two calls to catch up."""
         for member in self.members.values():
             if member.alive and self.has_quorum():
                 done = not member.is_learner or member.match > 0
@@ -217,28 +217,28 @@ class MemoryCluster:
 
         self._propose(apply)
 
-    def _known(self, member_id: str) -> Process:
+    def _require_member(self, member_id: str) -> FakeMember:
         if member_id not in self.members:
-            raise etcd_says(Kind.MemberNotFound, "NOT_FOUND")
+            raise etcd_error(Kind.MemberNotFound, "NOT_FOUND")
         return self.members[member_id]
 
-    def _must_lead(self) -> str:
+    def _require_leader(self) -> str:
         if not self.leader:
-            raise etcd_says(Kind.NoLeader, "UNAVAILABLE")
+            raise etcd_error(Kind.NoLeader, "UNAVAILABLE")
         return self.leader
 
-    def _new(self, peer_urls: tuple[str, ...], *, is_learner: bool) -> Process:
+    def _new_member(self, peer_urls: tuple[str, ...], *, is_learner: bool) -> FakeMember:
         self._next_id += 1
-        member = Process(f"{self._next_id:x}", peer_urls, is_learner)
+        member = FakeMember(f"{self._next_id:x}", peer_urls, is_learner)
         self.members[member.id] = member
         return member
 
     def _propose(self, change: Callable[[], None]) -> None:
-        self._must_lead()
+        self._require_leader()
         if not self.has_quorum():
-            # Raft keeps one membership change in its log; a second one is dropped in silence.
-            self._undecided = self._undecided or change
-            raise etcd_says(Kind.DeadlineExceeded, "DEADLINE_EXCEEDED")
+            # Raft allows one pending membership change, and silently drops any further ones.
+            self._uncommitted = self._uncommitted or change
+            raise etcd_error(Kind.DeadlineExceeded, "DEADLINE_EXCEEDED")
         self._commit(change)
 
     def _commit(self, change: Callable[[], None]) -> None:
@@ -252,7 +252,7 @@ class MemoryCluster:
         self._elect()
 
     def _elect(self) -> None:
-        """A leader that is frozen without quorum still believes to be one for a while; a dead one is replaced."""
+        """Elect a new leader if the current one is down. A live leader without quorum does not step down yet."""
         alive = [m.id for m in self.voters() if m.alive]
         if self.leader not in alive:
             self.leader = alive[0] if self.has_quorum() and alive else ""

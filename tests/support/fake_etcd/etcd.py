@@ -1,4 +1,4 @@
-"""The client of an etcd cluster in memory, behind the same port as the real client."""
+"""The client side of the fake etcd cluster, with the same interface as the real client."""
 
 from __future__ import annotations
 
@@ -10,27 +10,28 @@ from memberflow.membership.credentials import Credentials
 from memberflow.membership.errors import ClusterUnreachable, WrongCluster
 from memberflow.membership.etcd_errors import EtcdError, Kind
 from memberflow.membership.model import Alarm, ClusterStatus, Member, MemberStatus, RaftProgress
-from support.fake_etcd.cluster import MemoryCluster, Process
+from memberflow.membership.verdicts import Warn
+from support.fake_etcd.cluster import FakeCluster, FakeMember
 
 LOCALHOST = frozenset({"127.0.0.1", "::1"})
 
 
-class MemoryEtcd:
-    """`membership.etcd.Etcd` on a cluster in memory."""
+class FakeEtcd:
+    """Implements `membership.etcd.Etcd` for a fake cluster."""
 
     expected = ""
-    # Of the last look: changes are sent to it.
+    # The leader at the last status check. Mutations are sent to it.
     leader = ""
 
-    def __init__(self, cluster: MemoryCluster) -> None:
+    def __init__(self, cluster: FakeCluster) -> None:
         self.cluster = cluster
 
-    def expecting(self, cluster_id: str, also: Collection[str] = ()) -> MemoryEtcd:
+    def expecting(self, cluster_id: str, also: Collection[str] = ()) -> FakeEtcd:
         bound = copy(self)
         bound.expected = cluster_id
         return bound
 
-    def expiring_certificates(self) -> tuple[str, ...]:
+    def expiring_certificates(self) -> tuple[Warn, ...]:
         return ()
 
     def credentials(self) -> Credentials:
@@ -40,12 +41,14 @@ class MemoryEtcd:
         with self.cluster.lock:
             cluster = self.cluster
             if self.expected not in ("", cluster.cluster_id):
-                raise WrongCluster(f"it answers for cluster {cluster.cluster_id}, not for cluster {self.expected}")
+                raise WrongCluster(
+                    f"the endpoints belong to cluster {cluster.cluster_id}, not to cluster {self.expected}"
+                )
             cluster.sync()
             members = self.members()
             self.leader = cluster.leader
-            asked = [m for m in cluster.members.values() if m.id not in avoid]
-            statuses = {m.id: self._status(m) for m in asked if m.alive and m.match and not m.mute}
+            queried = [m for m in cluster.members.values() if m.id not in avoid]
+            statuses = {m.id: self._status(m) for m in queried if m.alive and m.match and not m.unresponsive}
             return ClusterStatus(
                 cluster_id=cluster.cluster_id,
                 leader=cluster.leader,
@@ -53,7 +56,7 @@ class MemoryEtcd:
                 members=members,
                 statuses=statuses,
                 unresponsive={m.id: "not alive" for m in members if m.id not in statuses},
-                readers=tuple(sorted(m.id for m in asked if m.alive and not m.is_learner)),
+                readers=tuple(sorted(m.id for m in queried if m.alive and not m.is_learner)),
                 progress=self._progress(),
                 up_via_leader=tuple(
                     m.id for m in cluster.voters() if m.id not in statuses and m.alive and cluster.leader
@@ -61,8 +64,8 @@ class MemoryEtcd:
             )
 
     def with_peer_connectivity(self, status: ClusterStatus, first: Collection[str] = ()) -> ClusterStatus:
-        there = {pair for pair in self.cluster.disconnected if set(pair) <= status.statuses.keys()}
-        return replace(status, disconnected=tuple(sorted(there)))
+        pairs = {pair for pair in self.cluster.disconnected if set(pair) <= status.statuses.keys()}
+        return replace(status, disconnected=tuple(sorted(pairs)))
 
     def failed_snapshot_sends(self, member_id: str) -> int:
         return 0
@@ -72,17 +75,17 @@ class MemoryEtcd:
         return {m.id: RaftProgress(m.match, self._state(m)) for m in members} if self.cluster.leader else {}
 
     def resolve(self, hosts: Iterable[str]) -> dict[str, frozenset[str]]:
-        """Names are addresses here, and `localhost` has those of the real one."""
+        """Resolve each host to itself, and `localhost` to the loopback addresses."""
         return {host: LOCALHOST if host == "localhost" else frozenset({host}) for host in hosts}
 
     def peer_cluster_id(self, peer_urls: Collection[str]) -> str:
         with self.cluster.lock:
             if not any(m.alive and set(m.peer_urls) & set(peer_urls) for m in self.cluster.members.values()):
-                raise EtcdError(Kind.Unreachable, "GET /members: no answer")
+                raise EtcdError(Kind.Unreachable, "GET /members: no response")
             return self.cluster.cluster_id
 
     def peer_issuer(self, peer_urls: Collection[str]) -> str:
-        """Nothing has TLS here."""
+        """Return no issuer, because the fake has no TLS."""
         return ""
 
     def peer_member_ids(self, peer_urls: Collection[str]) -> frozenset[str]:
@@ -91,7 +94,7 @@ class MemoryEtcd:
     def members(self, avoid: Collection[str] = ()) -> tuple[Member, ...]:
         with self.cluster.lock:
             if not self.cluster.has_quorum():
-                raise ClusterUnreachable("no linearizable read: is there a quorum?")
+                raise ClusterUnreachable("linearizable read failed (quorum may be lost)")
             return tuple(m.row for m in self.cluster.members.values())
 
     def commit(self) -> None:
@@ -100,14 +103,14 @@ class MemoryEtcd:
 
     def connection_refused(self, urls: tuple[str, ...]) -> bool:
         with self.cluster.lock:
-            gone = [m for m in self.cluster.members.values() if not (m.alive or m.frozen)]
-            return bool(urls) and set(urls) <= {url for m in gone for url in m.row.client_urls}
+            stopped = [m for m in self.cluster.members.values() if not (m.alive or m.frozen)]
+            return bool(urls) and set(urls) <= {url for m in stopped for url in m.row.client_urls}
 
     def check_access(self) -> None:
         pass
 
     def authenticate(self, avoid: Collection[str] = ()) -> None:
-        """It uses no auth."""
+        """Do nothing, because the fake has no auth."""
 
     def add_learner(self, peer_urls: tuple[str, ...], deadline: float) -> Member:
         with self.cluster.lock:
@@ -122,16 +125,16 @@ class MemoryEtcd:
             self.cluster.send(self.leader, lambda: self.cluster.remove(member_id))
 
     def move_leader(self, member_id: str, deadline: float) -> None:
-        asked = self.leader
+        recipient = self.leader
         with self.cluster.lock:
-            self.cluster.send(asked, lambda: self.cluster.move_leader(member_id, asked))
+            self.cluster.send(recipient, lambda: self.cluster.move_leader(member_id, recipient))
 
     def disarm(self, member_id: str, deadline: float) -> None:
         with self.cluster.lock:
             self.cluster.send(self.leader, lambda: self.cluster.disarm(member_id))
 
-    def _status(self, member: Process) -> MemberStatus:
-        cluster, denies = self.cluster, member.is_learner or member.id in self.cluster.denying
+    def _status(self, member: FakeMember) -> MemberStatus:
+        cluster, reports_learner = self.cluster, member.is_learner or member.id in self.cluster.misreporting_as_learner
         urls = member.row.client_urls
         return MemberStatus(
             member.id,
@@ -143,10 +146,10 @@ class MemoryEtcd:
             1,
             1,
             0,
-            denies,
+            reports_learner,
             urls=urls,
             alarms=tuple(Alarm(i, "NOSPACE") for i in sorted(cluster.full)),
         )
 
-    def _state(self, member: Process) -> str:
+    def _state(self, member: FakeMember) -> str:
         return "StateReplicate" if member.alive and member.match else "StateProbe"

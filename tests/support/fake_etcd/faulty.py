@@ -1,4 +1,4 @@
-"""An etcd in memory whose n-th call goes wrong, or several of them."""
+"""Fault injection for the fake etcd client."""
 
 from __future__ import annotations
 
@@ -20,19 +20,19 @@ from memberflow.membership.etcd_errors import EtcdError, Kind
 from memberflow.membership.model import ClusterStatus, Member
 from memberflow.membership.policy import Policy
 from memberflow.messages.lock import REQUEST_DEADLINE
-from support.fake_etcd.cluster import MemoryCluster
-from support.fake_etcd.etcd import MemoryEtcd
+from support.fake_etcd.cluster import FakeCluster
+from support.fake_etcd.etcd import FakeEtcd
 
-CHANGES = ("add_learner", "promote", "remove", "move_leader")
-# Seconds that a call without an answer lasts. An act watches its effect meanwhile.
-SILENCE = 1.0
-# Seconds after which a member that froze with a call is thawed: a change that doesn't wait for it has ended by then.
-THAWED_AFTER = 5.0
+MUTATIONS = ("add_learner", "promote", "remove", "move_leader")
+# Seconds until a request without a response times out. Meanwhile, the mutation polls for its effect.
+RESPONSE_TIMEOUT = 1.0
+# Seconds until a frozen recipient is thawed. A change that fails to wait for it has finished by then.
+THAW_DELAY = 5.0
 
 
 @dataclass(frozen=True)
-class Trouble:
-    """What happens to the `nth` call of a method; to all of them when it is None."""
+class FakeFault:
+    """A fault for the `nth` request of a method, or for every request if `nth` is None."""
 
     method: str
     nth: int | None
@@ -43,23 +43,23 @@ class Trouble:
 
 
 class FaultyEtcd:
-    """`membership.etcd.Etcd`; counts its calls and spoils some of them. `unused` is the trouble that never came."""
+    """An `Etcd` that counts requests and injects faults. `unused` holds the faults that were never triggered."""
 
-    def __init__(self, etcd: MemoryEtcd, troubles: tuple[Trouble, ...], released: Event) -> None:
+    def __init__(self, etcd: FakeEtcd, faults: tuple[FakeFault, ...], released: Event) -> None:
         self._etcd = etcd
-        self._troubles = troubles
+        self._faults = faults
         self._released = released
-        self.unused = set(troubles)
+        self.unused = set(faults)
         self.counts: Counter[str] = Counter()
         self.frozen, self.thawed = Event(), Event()
-        self._watched = Event()
-        #: While it is set, nobody answers a question.
-        self.away = Event()
-        #: Whether a frozen receiver is thawed after a while. Else the test thaws it.
-        self.thaws = True
+        self._members_polled = Event()
+        #: While this is set, status checks, member lists and commits fail as unreachable.
+        self.unreachable = Event()
+        #: Whether a frozen recipient is thawed automatically. If not, the test must thaw it.
+        self.auto_thaw = True
 
     def expecting(self, cluster_id: str, also: Collection[str] = ()) -> FaultyEtcd:
-        bound = copy(self)  # its counts are shared
+        bound = copy(self)  # the copy shares the counters
         bound._etcd = self._etcd.expecting(cluster_id, also)
         return bound
 
@@ -70,7 +70,7 @@ class FaultyEtcd:
         return self._etcd.credentials()
 
     def check_status(self, avoid: Collection[str] = ()) -> ClusterStatus:
-        return self._call("look", lambda: self._etcd.check_status(avoid))
+        return self._dispatch("check_status", lambda: self._etcd.check_status(avoid))
 
     def with_peer_connectivity(self, status: ClusterStatus, first: Collection[str] = ()) -> ClusterStatus:
         return self._etcd.with_peer_connectivity(status, first)
@@ -79,8 +79,8 @@ class FaultyEtcd:
         return self._etcd.failed_snapshot_sends(member_id)
 
     def members(self, avoid: Collection[str] = ()) -> tuple[Member, ...]:
-        self._watched.set()
-        return self._call("members", lambda: self._etcd.members(avoid))
+        self._members_polled.set()
+        return self._dispatch("members", lambda: self._etcd.members(avoid))
 
     def resolve(self, hosts: Iterable[str]) -> dict[str, frozenset[str]]:
         return self._etcd.resolve(hosts)
@@ -95,7 +95,7 @@ class FaultyEtcd:
         return self._etcd.peer_member_ids(peer_urls)
 
     def commit(self) -> None:
-        return self._call("commit", self._etcd.commit)
+        return self._dispatch("commit", self._etcd.commit)
 
     def connection_refused(self, urls: tuple[str, ...]) -> bool:
         return self._etcd.connection_refused(urls)
@@ -104,107 +104,107 @@ class FaultyEtcd:
         self._etcd.check_access()
 
     def authenticate(self, avoid: Collection[str] = ()) -> None:
-        return self._call("authenticate", lambda: self._etcd.authenticate(avoid))
+        return self._dispatch("authenticate", lambda: self._etcd.authenticate(avoid))
 
     def add_learner(self, peer_urls: tuple[str, ...], deadline: float) -> Member:
-        return self._call("add_learner", lambda: self._etcd.add_learner(peer_urls, deadline))
+        return self._dispatch("add_learner", lambda: self._etcd.add_learner(peer_urls, deadline))
 
     def promote(self, member_id: str, deadline: float) -> None:
-        return self._call("promote", lambda: self._etcd.promote(member_id, deadline))
+        return self._dispatch("promote", lambda: self._etcd.promote(member_id, deadline))
 
     def remove(self, member_id: str, deadline: float) -> None:
-        return self._call("remove", lambda: self._etcd.remove(member_id, deadline))
+        return self._dispatch("remove", lambda: self._etcd.remove(member_id, deadline))
 
     def move_leader(self, member_id: str, deadline: float) -> None:
-        return self._call("move_leader", lambda: self._etcd.move_leader(member_id, deadline))
+        return self._dispatch("move_leader", lambda: self._etcd.move_leader(member_id, deadline))
 
     def disarm(self, member_id: str, deadline: float) -> None:
-        return self._call("disarm", lambda: self._etcd.disarm(member_id, deadline))
+        return self._dispatch("disarm", lambda: self._etcd.disarm(member_id, deadline))
 
-    def _call(self, method: str, call: Callable[[], Any]) -> Any:
+    def _dispatch(self, method: str, request: Callable[[], Any]) -> Any:
         self.counts[method] += 1
-        if self.away.is_set() and method in ("look", "members", "commit"):
+        if self.unreachable.is_set() and method in ("check_status", "members", "commit"):
             raise ClusterUnreachable("every endpoint refuses connections")
-        troubles = (t for t in self._troubles if t.method == method and t.nth in (None, self.counts[method]))
-        trouble = next(troubles, None)
-        if trouble is None:
-            return call()
-        self.unused.discard(trouble)
-        match trouble.kind:
-            case "runs twice":
-                return _twice(call)[0]
-            case "answers its repetition":
-                answer = _twice(call)[1]
-                if isinstance(answer, MemberflowError):
-                    raise answer
-                return answer
-            case "is refused on the way":
+        faults = (t for t in self._faults if t.method == method and t.nth in (None, self.counts[method]))
+        fault = next(faults, None)
+        if fault is None:
+            return request()
+        self.unused.discard(fault)
+        match fault.kind:
+            case "duplicated":
+                return _send_twice(request)[0]
+            case "returns duplicate response":
+                response = _send_twice(request)[1]
+                if isinstance(response, MemberflowError):
+                    raise response
+                return response
+            case "connection refused":
                 raise EtcdError(Kind.Unreachable, "failed to connect to all addresses", "UNAVAILABLE")
-            case "never arrives":
-                self._stay_silent()
-            case "loses its answer":
-                call()
-                self._stay_silent()
-            case "freezes its receiver":
-                self._freeze(call)
+            case "request lost":
+                self._time_out()
+            case "response lost":
+                request()
+                self._time_out()
+            case "recipient freezes":
+                self._freeze(request)
             case "fails":
-                raise ClusterUnreachable("nobody answers")
-            case "dies before":
-                self._die()
-            case "dies after":
-                call()
-                self._die()
-        raise AssertionError(trouble)
+                raise ClusterUnreachable("no member responds")
+            case "crash before":
+                self._crash_worker()
+            case "crash after":
+                request()
+                self._crash_worker()
+        raise AssertionError(fault)
 
-    def _freeze(self, call: Callable[[], Any]) -> None:
-        """The leader freezes with the call in its buffer; another one leads, until it is thawed and after."""
+    def _freeze(self, request: Callable[[], Any]) -> None:
+        """Freeze the leader with the request in its buffer. Another member takes over and remains the leader."""
         cluster = self._etcd.cluster
-        receiver = cluster.leader
-        cluster.freeze(receiver)
-        with suppress(EtcdError):  # the time-out of the caller
-            call()
+        recipient = cluster.leader
+        cluster.freeze(recipient)
+        with suppress(EtcdError):  # the client's timeout
+            request()
         self.frozen.set()
 
         def thaw() -> None:
-            if receiver in cluster.members:
-                cluster.revive(receiver)
+            if recipient in cluster.members:
+                cluster.revive(recipient)
             self.thawed.set()
 
-        if self.thaws:
-            timer = Timer(THAWED_AFTER, thaw)
+        if self.auto_thaw:
+            timer = Timer(THAW_DELAY, thaw)
             timer.daemon = True
             timer.start()
-        self._stay_silent()
+        self._time_out()
 
-    def _stay_silent(self) -> None:
-        self._released.wait(SILENCE)
-        if any(trouble.method == "members" for trouble in self._troubles):
-            self._watched.wait(REQUEST_DEADLINE)  # on a starved machine, the act begins its watch later than that
+    def _time_out(self) -> None:
+        self._released.wait(RESPONSE_TIMEOUT)
+        if any(fault.method == "members" for fault in self._faults):
+            self._members_polled.wait(REQUEST_DEADLINE)  # on a starved machine, the mutation starts polling later
         raise EtcdError(Kind.DeadlineExceeded, "Deadline Exceeded", "DEADLINE_EXCEEDED")
 
-    def _die(self) -> None:
-        """As far as Temporal can tell, the worker is gone: no heartbeat, no answer."""
-        with suppress(RuntimeError):  # there is no activity
+    def _crash_worker(self) -> None:
+        """Simulate a worker crash as Temporal sees it: no more heartbeats, and no result."""
+        with suppress(RuntimeError):  # not running in an activity
             activity._Context.current().heartbeat = lambda *_: None
         self._released.wait(300)
-        raise EtcdError(Kind.DeadlineExceeded, "long after", "DEADLINE_EXCEEDED")
+        raise EtcdError(Kind.DeadlineExceeded, "the worker has crashed", "DEADLINE_EXCEEDED")
 
 
-def _twice(call: Callable[[], Any]) -> tuple[Any, Any]:
-    """Both answers; the second may be an error."""
-    first = call()
+def _send_twice(request: Callable[[], Any]) -> tuple[Any, Any]:
+    """Send the request twice, and return both responses. The second may be an error."""
+    first = request()
     try:
-        return first, call()
+        return first, request()
     except MemberflowError as error:
         return first, error
 
 
-class MemoryClusters:
-    """`membership.etcd.Clusters` of clusters in memory."""
+class FakeClusters:
+    """Implements `membership.etcd.Clusters` for fake clusters."""
 
     def __init__(self, task_queue: str) -> None:
         self._task_queue = task_queue
-        self.clusters: dict[str, MemoryCluster] = {}
+        self.clusters: dict[str, FakeCluster] = {}
         self.etcds: dict[str, FaultyEtcd] = {}
         self.policies: dict[str, Policy] = {}
         self.cluster_ids: dict[str, str] = {}
@@ -212,10 +212,10 @@ class MemoryClusters:
         self.allows: dict[str, Allow] = {}
         self.released = Event()
 
-    def add(self, name: str, cluster: MemoryCluster, policy: Policy, *troubles: Trouble) -> MemoryCluster:
+    def add(self, name: str, cluster: FakeCluster, policy: Policy, *faults: FakeFault) -> FakeCluster:
         self.clusters[name] = cluster
         self.policies[name] = policy
-        self.etcds[name] = FaultyEtcd(MemoryEtcd(cluster), troubles, self.released)
+        self.etcds[name] = FaultyEtcd(FakeEtcd(cluster), faults, self.released)
         return cluster
 
     def names(self) -> tuple[str, ...]:
@@ -242,7 +242,7 @@ class MemoryClusters:
         return ""
 
     def record_cluster_id(self, cluster: str, cluster_id: str) -> None:
-        """Clusters in memory share one ID, so two names for it are no mistake."""
+        """Record the ID without checking for duplicates, because all fake clusters share one ID."""
         self.seen[cluster] = cluster_id
 
     def connect(self, cluster: str) -> Etcd:

@@ -1,1 +1,1 @@
-"""Faults on real parts: lost answers, frozen members, killed leaders and workers, slow peers."""
+"""Fault injection for real processes: lost responses, frozen members, killed leaders and workers, slow peers."""

@@ -1,4 +1,4 @@
-"""A TCP relay that lets only so many bytes a second through, in front of a member's peer port."""
+"""A rate-limiting TCP proxy for a member's peer port."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from memberflow.local.processes import free_port
 
 
 class Throttle:
-    """Forwards `port` to `upstream`; what is sent to the upstream is slowed down to `rate` bytes a second."""
+    """Forwards `port` to `upstream`, limiting traffic toward the upstream to `rate` bytes per second."""
 
     def __init__(self, upstream: int, rate: int) -> None:
         self.port = free_port()

@@ -1,1 +1,1 @@
-"""Real parts: etcd clusters behind relays, a Temporal server, a worker, the command line."""
+"""The end-to-end harness: real etcd clusters behind relays, a Temporal server, a worker and the CLI."""

@@ -1,17 +1,17 @@
-"""A cluster with etcd's authentication, and the worker's credentials for it."""
+"""Enables etcd authentication on a cluster, and provides the worker's credentials."""
 
 from __future__ import annotations
 
 from pathlib import Path
 
 from memberflow.etcd.stubs import rpc_pb2, rpc_pb2_grpc
-from support.harness.lab import Cluster
+from support.harness.core import Cluster
 
 PASSWORD = "correct-horse-battery-staple"
 
 
-def lock(cluster: Cluster, guest: str = "") -> None:
-    """From now on only `root` may change the cluster; a `guest` may only look at it."""
+def enable_auth(cluster: Cluster, guest: str = "") -> None:
+    """Enable auth, so that only `root` may change the cluster. If named, a `guest` user may only read its status."""
     cluster.single_use = True
     client = cluster.client(cluster.leader())
     auth = rpc_pb2_grpc.AuthStub(client.channel)
@@ -25,7 +25,7 @@ def lock(cluster: Cluster, guest: str = "") -> None:
 
 
 def credentials(folder: Path, user: str, password: str) -> dict[str, str]:
-    """What the clusters file says of a user."""
+    """Write a password file, and return the keys for this user in the clusters file."""
     secret = folder / f"{user}.password"
     secret.write_text(password)
     return {"username": user, "password_file": str(secret)}

@@ -1,4 +1,4 @@
-"""Commands as users start them, and waiting for what they bring about."""
+"""Runs CLI commands in subprocesses, and polls for conditions."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from memberflow.__main__ import main
 
 
 def eventually(condition: Callable[[], Any], what: str, timeout: float = 60.0, pause: float = 0.2) -> Any:
-    """The first true value of `condition`; fails with `what` when there is none in time."""
+    """Poll `condition` and return its first truthy value. After `timeout` seconds, fail with the description `what`."""
     deadline = time.monotonic() + timeout
     while True:
         if value := condition():
@@ -34,15 +34,16 @@ def eventually(condition: Callable[[], Any], what: str, timeout: float = 60.0, p
 
 
 @dataclass
-class Ended:
-    """How a command ended."""
+class CommandResult:
+    """The exit code and output of a finished command."""
 
     code: int
     stdout: str
     stderr: str
 
     @property
-    def answer(self) -> dict[str, Any]:
+    def json(self) -> dict[str, Any]:
+        """The parsed standard output of a command that was run with `--json`."""
         return json.loads(self.stdout)
 
     def __str__(self) -> str:
@@ -50,27 +51,27 @@ class Ended:
 
 
 def _modules(package: ModuleType) -> list[str]:
-    """Every module of a package that is loaded while a command runs."""
-    folder = Path(package.__path__[0])
-    found = (path.relative_to(folder.parents[1]).with_suffix("") for path in folder.rglob("[a-z]*.py"))
-    return [".".join(path.parts) for path in found]
+    """Return the names of a package's modules, which commands import lazily."""
+    directory = Path(package.__path__[0])
+    paths = (path.relative_to(directory.parents[1]).with_suffix("") for path in directory.rglob("[a-z]*.py"))
+    return [".".join(path.parts) for path in paths]
 
 
-# An interpreter and the SDK take seconds to start on a busy machine, more than the moment lasts in which a test wants
-# something asked: one process has loaded everything, and commands are copies of it.
+# Starting an interpreter and importing the SDK takes seconds on a busy machine, which is longer than the window in
+# which many tests need a command to run. Commands are therefore forked from a process that has imported everything.
 multiprocessing.set_forkserver_preload(["memberflow.__main__", *_modules(client), *_modules(cli)])
 
 
-class _Copy(ForkServerProcess):
-    """A process with the methods of `subprocess.Popen` that are used here."""
+class _ForkedCommand(ForkServerProcess):
+    """A forked CLI process that implements the required subset of `subprocess.Popen`."""
 
     def __init__(self, env: dict[str, str], args: tuple[str, ...], out: Path, err: Path) -> None:
         super().__init__(daemon=True)
-        self._asked = (env, args, out, err)
+        self._invocation = (env, args, out, err)
         self.start()
 
     def run(self) -> None:
-        env, args, out, err = self._asked
+        env, args, out, err = self._invocation
         os.environ.clear()
         os.environ.update(env)
         for path, descriptor in ((out, 1), (err, 2)):
@@ -80,7 +81,7 @@ class _Copy(ForkServerProcess):
         try:
             main()
         except SystemExit as error:
-            # As at the end of every interpreter. A process of `multiprocessing` would leave it out.
+            # Run the normal interpreter shutdown, which `multiprocessing` would skip.
             ctypes.pythonapi.Py_Exit(int(error.code or 0))
 
     def poll(self) -> int | None:
@@ -97,7 +98,7 @@ class _Copy(ForkServerProcess):
 
 
 class Command:
-    """A running `memberflow ...`; as users start it with `interpreter`, which takes longer to start."""
+    """A running `memberflow` command. With `interpreter`, it runs in a new interpreter, as for users, but slower."""
 
     def __init__(self, env: dict[str, str], *args: str, interpreter: bool = False) -> None:
         self._folder = Path(tempfile.mkdtemp(prefix="memberflow-test-"))
@@ -106,23 +107,23 @@ class Command:
             self._process = (
                 subprocess.Popen([sys.executable, "-m", "memberflow", *args], env=env, stdout=out, stderr=err)
                 if interpreter
-                else _Copy(env, args, self._out, self._err)
+                else _ForkedCommand(env, args, self._out, self._err)
             )
 
-    def wait(self, timeout: float = 120) -> Ended:
+    def wait(self, timeout: float = 120) -> CommandResult:
         try:
             code = self._process.wait(timeout)
         except subprocess.TimeoutExpired:
             self._process.kill()
-            raise AssertionError(f"the command did not end in {timeout} s: {self.said()}") from None
-        return Ended(code, self._out.read_text(), self.said())
+            raise AssertionError(f"the command did not exit within {timeout} s: {self.stderr_so_far()}") from None
+        return CommandResult(code, self._out.read_text(), self.stderr_so_far())
 
-    def said(self) -> str:
-        """What it wrote to stderr up to now."""
+    def stderr_so_far(self) -> str:
+        """Return the standard error output so far."""
         return self._err.read_text()
 
-    def wrote(self) -> str:
-        """Its stdout up to now."""
+    def stdout_so_far(self) -> str:
+        """Return the standard output so far."""
         return self._out.read_text()
 
     def kill(self) -> None:
@@ -130,7 +131,7 @@ class Command:
         self._process.wait()
 
     def discard(self) -> None:
-        """Ends it, and removes what it wrote."""
+        """Kill the command and delete its output files."""
         self.kill()
         shutil.rmtree(self._folder)
 

@@ -1,4 +1,4 @@
-"""Temporal's dev server, for tests."""
+"""A Temporal dev server for tests."""
 
 from __future__ import annotations
 
@@ -19,18 +19,18 @@ from memberflow.local.temporal_server import database_in, server_command, server
 
 @dataclass
 class DevServer:
-    """One dev server, as `memberflow up` runs it, but within reach."""
+    """A dev server like that of `memberflow up`, but listening on a plain TCP port."""
 
     folder: Path
-    #: The server keeps its data in a file, so it can be killed and started again.
+    #: Whether to store data in a file, so that the server can be killed and restarted.
     persistent: bool = False
-    #: Further arguments of `temporal server start-dev`.
+    #: Additional arguments for `temporal server start-dev`.
     extra_args: Sequence[str] = ()
     port: int = field(default_factory=free_port)
     ui_port: int = field(default_factory=free_port)
-    #: The latest process. None before the first start.
+    #: The most recent process, or None before the first start.
     process: Child | None = None
-    #: None before the start.
+    #: None until the server has been started.
     client: Client | None = None
 
     @property
@@ -42,7 +42,7 @@ class DevServer:
         return f"http://127.0.0.1:{self.ui_port}"
 
     async def start(self, runtime: Runtime | None = None, timeout: float = 60.0) -> Client:
-        """Starts the server and waits until it answers."""
+        """Start the server, and wait until it responds."""
         self.folder.mkdir(parents=True, exist_ok=True)
         process = self.start_process()
         deadline = time.monotonic() + timeout
@@ -52,12 +52,12 @@ class DevServer:
                 return self.client
             except (RuntimeError, RPCError) as error:
                 if process.exit_code() is not None or time.monotonic() > deadline:
-                    message = f"Temporal's dev server does not answer: {error}\n{process.last_lines()}"
+                    message = f"Temporal's dev server is not responding: {error}\n{process.last_lines()}"
                     raise AssertionError(message) from error
                 await asyncio.sleep(0.1)
 
     def start_process(self) -> Child:
-        """Starts the server without waiting for it."""
+        """Start the server without waiting for it."""
         database = database_in(self.folder) if self.persistent else ()
         command = server_command(self.port, self.ui_port, *database, *self.extra_args)
         self.process = Child(command, self.folder / "temporal.log", server_environment(self.folder))

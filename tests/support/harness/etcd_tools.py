@@ -1,4 +1,4 @@
-"""What tests need beside the product: etcd's own tools, of the version that runs, and a word for what is missing."""
+"""Builds etcd's own tools at the pinned version, and skips tests whose prerequisites are missing."""
 
 from __future__ import annotations
 
@@ -12,25 +12,25 @@ import pytest
 from memberflow.local.binary import MODULE, _build
 from memberflow.settings import cache_dir
 
-#: A folder for each Go module that is built for the tests.
+#: Contains one directory per Go module that is built for the tests.
 GO_MODULES = Path(__file__).parent / "go"
 
 
-def unavailable(why: str) -> NoReturn:
-    """Skips the tests that need what is missing; on CI, which is to run them, they fail."""
+def skip_unavailable(reason: str) -> NoReturn:
+    """Skip the test because a prerequisite is missing. On CI, which must run every test, fail instead."""
     if os.environ.get("CI") == "true":
-        pytest.fail(why)
-    pytest.skip(why)
+        pytest.fail(reason)
+    pytest.skip(reason)
 
 
-def pinned() -> str:
-    """The version of the server; one place has it."""
+def pinned_version() -> str:
+    """Return the pinned etcd version."""
     return str(json.loads((MODULE / "version.json").read_text())["version"])
 
 
 def tool(name: str) -> Path:
-    """A tool of etcd, built once from its Go module."""
-    binary = cache_dir() / f"{name}-{pinned()}"
+    """Return the path of an etcd tool, built from its Go module and cached."""
+    binary = cache_dir() / f"{name}-{pinned_version()}"
     if not binary.exists():
-        _build(binary, pinned(), GO_MODULES / name, print)
+        _build(binary, pinned_version(), GO_MODULES / name, print)
     return binary

@@ -1,4 +1,4 @@
-"""Members that find each other by name, so that a test decides who can dial whom."""
+"""Simulates network partitions between members by controlling how they resolve each other's names."""
 
 from __future__ import annotations
 
@@ -8,31 +8,31 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-# Nobody listens there, so a connection is refused at once.
-_NOWHERE = "127.255.255.1"
-# A connection there is neither accepted nor refused, as behind a firewall that drops packets.
-_SILENT = "127.255.255.2"
+# Nothing listens on this address, so connections are refused immediately.
+_REFUSING_ADDRESS = "127.255.255.1"
+# Connections to this address hang, as they do behind a firewall that drops packets.
+_BLACKHOLE_ADDRESS = "127.255.255.2"
 
 
 class Hosts:
     """
-    An `/etc/hosts` of its own for each member, in a mount namespace that ends with the member's process. It needs root.
+    Gives each member its own `/etc/hosts`, in a mount namespace that lives as long as its process. Requires root.
 
-    Go reads the file again after 5 s at most. A connection that is there outlasts every change of it.
+    Go rereads the file within 5 s. Established connections are not affected by changes to it.
     """
 
     def __init__(self, folder: Path) -> None:
         self._folder = folder
         self._names: list[str] = []
         self._cut: set[tuple[str, str]] = set()
-        self._away = _NOWHERE
+        self._partition_address = _REFUSING_ADDRESS
 
     def url(self, name: str, port: int) -> str:
-        """The peer URL of a member."""
+        """Return a member's peer URL."""
         return f"http://{name}.test:{port}"
 
     def wrap(self, name: str, binary: Path, small: Path | None = None) -> Path:
-        """A program that runs this binary as the named member. `small`: a folder of it on a disk of 4 MB."""
+        """Return a script that runs `binary` as the named member. `small` is a directory to mount on a 4 MB disk."""
         self._names.append(name)
         self._folder.mkdir(parents=True, exist_ok=True)
         self._write()
@@ -47,23 +47,26 @@ class Hosts:
         return program
 
     def cut(self, *pairs: tuple[str, str]) -> None:
-        """From now on, the first member of each pair can't dial the second."""
+        """Prevent the first member of each pair from dialing the second."""
         self._cut |= set(pairs)
         self._write()
 
     @contextmanager
-    def swallowing(self, port: int) -> Iterator[None]:
-        """In this block, a member that is cut off from another one at this port gets no answer."""
-        self._away = _SILENT
-        # Its queue has one place. The system drops all others that want to connect.
-        with socket.create_server((_SILENT, port), backlog=0), socket.create_connection((_SILENT, port)):
+    def blackholed(self, port: int) -> Iterator[None]:
+        """Make blocked connections to `port` hang instead of being refused, until the block exits."""
+        self._partition_address = _BLACKHOLE_ADDRESS
+        # Fill the only slot of the accept queue, so that the kernel drops all further connection attempts.
+        with (
+            socket.create_server((_BLACKHOLE_ADDRESS, port), backlog=0),
+            socket.create_connection((_BLACKHOLE_ADDRESS, port)),
+        ):
             yield
 
     def cut_both_ways(self, one: str, *others: str) -> None:
         self.cut(*((one, other) for other in others), *((other, one) for other in others))
 
-    def mend(self, *names: str) -> None:
-        """These members reach each other again."""
+    def reconnect(self, *names: str) -> None:
+        """Restore connectivity among the named members."""
         self._cut = {pair for pair in self._cut if not set(pair) <= set(names)}
         self._write()
 
@@ -71,8 +74,11 @@ class Hosts:
         return self._folder / f"{name}.hosts"
 
     def _write(self) -> None:
-        """Into the same files, since those are mounted. Each member also has a new address, which nothing cuts."""
-        for own in self._names:
-            rows = [f"{self._away if (own, name) in self._cut else '127.0.0.1'} {name}.test" for name in self._names]
-            rows += [f"127.0.0.1 {name}.new.test" for name in self._names]
-            self._file(own).write_text("\n".join(["127.0.0.1 localhost", *rows, ""]))
+        """Rewrite the bind-mounted files in place. Each member also has a `.new.test` name, which is never blocked."""
+        for member in self._names:
+            lines = [
+                f"{self._partition_address if (member, name) in self._cut else '127.0.0.1'} {name}.test"
+                for name in self._names
+            ]
+            lines += [f"127.0.0.1 {name}.new.test" for name in self._names]
+            self._file(member).write_text("\n".join(["127.0.0.1 localhost", *lines, ""]))

@@ -1,4 +1,4 @@
-"""A member of a test's cluster, which can freeze."""
+"""A local etcd member that can be frozen."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from memberflow.local.etcd_cluster import LocalMember
 
 
 class Member(LocalMember):
-    """A member that can stand still with its connections open, as a machine that is paused."""
+    """A member that can be suspended with its connections open, like a paused virtual machine."""
 
     def freeze(self) -> None:
         self.process.send(signal.SIGSTOP)

@@ -1,4 +1,4 @@
-"""A relay in front of one etcd member that can spoil calls: lose an answer, refuse, delay. It records every call."""
+"""A proxy in front of one etcd member that records requests and can reject or delay them, or drop responses."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from memberflow.etcd import relay
 from memberflow.etcd.relay import metadata_of
 from memberflow.etcd.stubs import rpc_pb2
 
-# The member that each change of the cluster names in its request.
+# Extracts the target member ID from each kind of membership request.
 _SUBJECTS: dict[str, Callable[[bytes], int]] = {
     "MemberPromote": lambda request: rpc_pb2.MemberPromoteRequest.FromString(request).ID,
     "MemberRemove": lambda request: rpc_pb2.MemberRemoveRequest.FromString(request).ID,
@@ -27,62 +27,63 @@ FaultKind = Literal["lose", "unavailable", "refuse", "delay", "pass", "forget"]
 
 @dataclass
 class Fault:
-    """A fault for the next calls of one method."""
+    """A fault for the next requests of one method."""
 
-    #: The method's name, or `GET <path>` for plain HTTP.
+    #: The gRPC method name, or `GET <path>` for plain HTTP.
     method: str
-    #: lose: forwarded, and the answer never comes. unavailable: forwarded, then answered UNAVAILABLE. Both apply only
-    #: to a call that succeeds: a call that the member refuses passes. refuse: answered UNAVAILABLE without being
-    #: forwarded. delay: forwarded `seconds` later. pass: forwarded. forget: forwarded, and the member never learns
-    #: that the caller gives up, as when the caller's machine freezes. Over plain HTTP every kind drops the connection.
+    #: "lose" forwards the request and drops the response. "unavailable" forwards it and responds with UNAVAILABLE. Both
+    #: apply only to successful requests; the member's errors pass through. "refuse" responds with UNAVAILABLE without
+    #: forwarding. "delay" forwards after `seconds`. "pass" forwards normally. "forget" forwards and does not propagate
+    #: the client's cancellation, as if the client's machine had frozen. For plain HTTP, every kind drops the
+    #: connection.
     kind: FaultKind
-    #: The number of calls that are still affected. None: all.
+    #: The number of requests still to be affected, or None for all of them.
     times: int | None = 1
-    #: The delay.
+    #: The delay in seconds, for the kind "delay".
     seconds: float = 0.0
-    #: Called before anything else happens to the call.
-    arrives: Callable[[], None] = lambda: None
-    #: Called when the member has answered.
-    answered: Callable[[], None] = lambda: None
-    #: The number of calls that were affected.
+    #: Called when the request arrives, before it is handled.
+    on_request: Callable[[], None] = lambda: None
+    #: Called when the member has responded.
+    on_response: Callable[[], None] = lambda: None
+    #: The number of requests affected so far.
     hits: int = 0
 
-    def count(self, calls: int) -> None:
-        self.times = None if self.times is None else self.times - calls
-        self.hits += calls
+    def count(self, requests: int) -> None:
+        self.times = None if self.times is None else self.times - requests
+        self.hits += requests
 
 
 @dataclass
-class Call:
-    """A gRPC call that passed the relay, or a plain HTTP request that the relay refused."""
+class RecordedRequest:
+    """A gRPC request that the relay received, or a plain HTTP request that it dropped."""
 
-    #: The method's name, or `GET <path>` for plain HTTP.
+    #: The gRPC method name, or `GET <path>` for plain HTTP.
     method: str
-    #: Unix time in seconds at which the call came.
+    #: The Unix time at which the request arrived.
     at: float = field(default_factory=time.time)
-    #: The kind of the fault. Empty: none.
+    #: The kind of fault that was injected, or "" if there was none.
     fault: str = ""
-    #: Whether the member was sent the call.
+    #: Whether the request was forwarded to the member.
     forwarded: bool = False
-    #: The code of the member's answer. Empty: the member was not asked.
+    #: The status code of the member's response, or "" if the request was not forwarded.
     code: str = ""
-    #: Unix time in seconds at which the call ended. None: it is under way.
+    #: The Unix time at which the request ended, or None while it is in flight.
     ended: float | None = None
-    #: Without tokens.
+    #: The request metadata, excluding tokens.
     metadata: tuple[tuple[str, str], ...] = ()
-    #: For a change of the cluster: the peer URLs of an add, otherwise a member ID. Empty for other calls.
+    #: The peer URLs of a MemberAdd, the member ID of any other membership request, or "" for other requests.
     subject: str = ""
-    #: The ID of the member that a change of the cluster is about. For an add it comes from the member's answer.
+    #: The ID of the member that a membership request targets. For a MemberAdd, it comes from the response.
     member_id: str = ""
 
 
 @dataclass
 class Relay(relay.Relay):
-    """The relay, with faults."""
+    """A relay with fault injection."""
 
-    #: The calls so far, also those under way.
-    calls: list[Call] = field(default_factory=list)
-    #: The faults that are injected, the next one first.
+    #: All requests so far, including those in flight.
+    calls: list[RecordedRequest] = field(default_factory=list)
+    #: The injected faults, in order of precedence.
     faults: list[Fault] = field(default_factory=list)
     lock: Any = field(default_factory=Lock)
 
@@ -90,14 +91,14 @@ class Relay(relay.Relay):
         self.faults.append(fault)
 
     def clear(self) -> None:
-        """Forgets faults and calls."""
+        """Remove all faults and recorded requests."""
         self.faults.clear()
         self.calls.clear()
         self.connections = 0
 
-    def sent(self, method: str) -> list[Call]:
-        """The calls of a method that reached the member."""
-        return [call for call in list(self.calls) if call.method == method and call.forwarded]
+    def sent(self, method: str) -> list[RecordedRequest]:
+        """Return the requests for `method` that reached the member."""
+        return [record for record in list(self.calls) if record.method == method and record.forwarded]
 
     def next_fault(self, method: str) -> Fault | None:
         with self.lock:
@@ -106,64 +107,64 @@ class Relay(relay.Relay):
                 fault.count(1)
             return fault
 
-    def end(self, call: Call) -> None:
+    def end(self, record: RecordedRequest) -> None:
         with self.lock:
-            if call.ended is not None:
+            if record.ended is not None:
                 return
-            call.ended = time.time()
+            record.ended = time.time()
 
     def answer(self, path: str, request: bytes, context: Any) -> bytes:
         fault = self.next_fault(path.rsplit("/", 1)[1]) or Fault("", "pass")
-        call = _described(path, request, context, fault)
-        self.calls.append(call)
+        record = _record_of(path, request, context, fault)
+        self.calls.append(record)
         given_up = Event()
         context.add_callback(given_up.set)
-        context.add_callback(partial(self.end, call))
-        fault.arrives()
+        context.add_callback(partial(self.end, record))
+        fault.on_request()
         if fault.kind == "refuse":
-            self.end(call)
+            self.end(record)
             context.abort(grpc.StatusCode.UNAVAILABLE, "relay: refused before forwarding")
         if fault.kind == "delay":
             given_up.wait(fault.seconds)
         forgets = fault.kind == "forget"
         if given_up.is_set() and not forgets:
             return b""
-        call.forwarded = True
-        code, text, answer = self.forward(path, request, context, forgets=forgets)
-        call.code = code.name
-        if call.method == "MemberAdd" and code is grpc.StatusCode.OK:
-            call.member_id = f"{rpc_pb2.MemberAddResponse.FromString(answer).member.ID:x}"
+        record.forwarded = True
+        code, text, response = self.forward(path, request, context, forgets=forgets)
+        record.code = code.name
+        if record.method == "MemberAdd" and code is grpc.StatusCode.OK:
+            record.member_id = f"{rpc_pb2.MemberAddResponse.FromString(response).member.ID:x}"
         if fault.kind in ("lose", "unavailable") and code is not grpc.StatusCode.OK:
             fault.count(-1)
             fault = Fault("", "pass")
-        fault.answered()
-        self.end(call)
+        fault.on_response()
+        self.end(record)
         if fault.kind == "lose":
             given_up.wait()
         if fault.kind == "unavailable":
-            context.abort(grpc.StatusCode.UNAVAILABLE, "relay: answered UNAVAILABLE after forwarding")
+            context.abort(grpc.StatusCode.UNAVAILABLE, "relay: responded with UNAVAILABLE after forwarding")
         if code is not grpc.StatusCode.OK:
             context.abort(code, text)
-        return answer
+        return response
 
     def admits(self, head: bytes) -> bool:
-        """A fault drops a plain HTTP request, and records it as a call."""
+        """Return whether to forward a plain HTTP request. A request that a fault drops is recorded."""
         method = b" ".join(head.split(b" ", 2)[:2]).decode(errors="replace")
         fault = self.next_fault(method)
         if fault is None:
             return True
-        call = Call(method, fault=fault.kind)
-        self.calls.append(call)
-        self.end(call)
+        record = RecordedRequest(method, fault=fault.kind)
+        self.calls.append(record)
+        self.end(record)
         return False
 
 
-def _described(path: str, request: bytes, context: Any, fault: Fault) -> Call:
-    """The record of a call, with the subject of a change of the cluster."""
-    known = tuple((key, str(value)) for key, value in metadata_of(context) if key == "hasleader")
-    call = Call(path.rsplit("/", 1)[1], fault=fault.kind if fault.method else "", metadata=known)
-    if call.method in _SUBJECTS:
-        call.member_id = call.subject = f"{_SUBJECTS[call.method](request):x}"
-    if call.method == "MemberAdd":
-        call.subject = ",".join(rpc_pb2.MemberAddRequest.FromString(request).peerURLs)
-    return call
+def _record_of(path: str, request: bytes, context: Any, fault: Fault) -> RecordedRequest:
+    """Return the record of a request, including the subject of a membership request."""
+    metadata = tuple((key, str(value)) for key, value in metadata_of(context) if key == "hasleader")
+    record = RecordedRequest(path.rsplit("/", 1)[1], fault=fault.kind if fault.method else "", metadata=metadata)
+    if record.method in _SUBJECTS:
+        record.member_id = record.subject = f"{_SUBJECTS[record.method](request):x}"
+    if record.method == "MemberAdd":
+        record.subject = ",".join(rpc_pb2.MemberAddRequest.FromString(request).peerURLs)
+    return record

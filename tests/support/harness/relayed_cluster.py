@@ -1,4 +1,4 @@
-"""Etcd clusters for tests: members behind relays, and what becomes of them."""
+"""Real etcd clusters for tests, with a fault-injecting relay in front of each member."""
 
 from __future__ import annotations
 
@@ -26,48 +26,48 @@ from memberflow.messages.requests import Operation
 from support.harness.command import Command, eventually
 from support.harness.hosts import Hosts
 from support.harness.member import Member
-from support.harness.relay import Call, Fault, Relay
+from support.harness.relay import Fault, RecordedRequest, Relay
 from support.harness.running_join import Join
 
 if TYPE_CHECKING:
-    from support.harness.lab import Lab
+    from support.harness.core import Harness
 
-# A policy under which a test's small cluster may lose a voter.
+# A policy that allows a small test cluster to lose a voter.
 LOOSE = {"min_voters": 1}
 
 
 @dataclass
 class Cluster:
-    """A real cluster; every member has a relay in front, and changes see the relays only."""
+    """A real etcd cluster. memberflow reaches its members only through their relays."""
 
-    lab: Lab
+    harness: Harness
     name: str
     members: list[LocalMember]
     relays: dict[str, Relay]
     injected: list[list[Fault]] = field(default_factory=list)
-    born: float = 0.0
-    binary: Path | None = None  # of another version than the lab's
-    single_use: bool = False  # nothing for later tests: full, locked or old
+    connected_at: float = 0.0
+    binary: Path | None = None  # overrides the harness's etcd binary
+    single_use: bool = False  # must not be reused, for example because it is full or has auth enabled
     access: dict[str, str] = field(default_factory=dict)
     policy: dict[str, Any] = field(default_factory=dict)
-    #: Client URLs that the clusters file names although their members do not run yet.
-    named: list[str] = field(default_factory=list)
-    #: The client URLs that the clusters file names instead of those of the members.
-    listed: list[str] = field(default_factory=list)
-    #: Who can dial whom, where a test decides that.
+    #: Additional client URLs for the clusters file, of members that have not started yet.
+    extra_endpoints: list[str] = field(default_factory=list)
+    #: If set, the client URLs that the clusters file lists instead of the members' own.
+    endpoints_override: list[str] = field(default_factory=list)
+    #: Controls peer connectivity, if the test requested that.
     hosts: Hosts | None = None
     numbers: Any = field(default_factory=lambda: count(1))
-    at_end: list[Callable[[], None]] = field(default_factory=list)
+    cleanups: list[Callable[[], None]] = field(default_factory=list)
 
     # ---- members ----
 
     def new_member(
         self, name: str = "", binary: Path | None = None, *, small: bool = False, **changes: Any
     ) -> LocalMember:
-        """A member that is not in the cluster yet, with its relay. `small`: its database has a disk of 4 MB."""
+        """Create a member and its relay, without adding or starting it. With `small`, its database disk has 4 MB."""
         name = name or f"new-{next(self.numbers)}"
-        binary = binary or self.binary or self.lab.binary
-        folder = self.lab.folder / self.name / name
+        binary = binary or self.binary or self.harness.binary
+        folder = self.harness.folder / self.name / name
         if self.hosts:
             port = free_port()
             binary = self.hosts.wrap(name, binary, folder / "data" / "member" / "snap" if small else None)
@@ -76,24 +76,24 @@ class Cluster:
         relay = Relay(free_port(), member.client_port)
         relay.start()
         member.advertised = member.advertised or f"http://127.0.0.1:{relay.port}"
-        if name in self.relays:  # of a member that is called the same, and keeps its own
-            self.at_end.append(relay.stop)
+        if name in self.relays:  # an existing member with this name keeps its entry
+            self.cleanups.append(relay.stop)
         self.relays.setdefault(name, relay)
         self.members.append(member)
         return member
 
     def client(self, member: LocalMember) -> Any:
-        """etcd3's client, straight to a member."""
+        """Return an etcd3 client that bypasses the member's relay."""
         return etcd3.client("127.0.0.1", member.client_port, timeout=5)
 
-    def rows(self, through: LocalMember | None = None) -> list[rpc_pb2.Member]:
-        """The linearizable member list, past the relays, from the first member that gives one."""
+    def member_list(self, through: LocalMember | None = None) -> list[rpc_pb2.Member]:
+        """Return the linearizable member list from the first member that responds, bypassing the relays."""
         request = rpc_pb2.MemberListRequest(linearizable=True)
         for member in [through] if through else self.members:
             client = self.client(member)
             try:
                 return list(client.clusterstub.MemberList(request, timeout=3).members)
-            except Exception as error:  # noqa: BLE001  (the next member is asked)
+            except Exception as error:  # noqa: BLE001  (try the next member)
                 last = error
             finally:
                 client.close()
@@ -101,18 +101,18 @@ class Cluster:
 
     @property
     def lock_id(self) -> str:
-        """The workflow ID of its turns."""
+        """The workflow ID of the cluster lock."""
         return lock_id(self.name)
 
     def roles(self) -> dict[str, str]:
-        """`voter` or `learner` by member ID."""
-        return {f"{row.ID:x}": "learner" if row.isLearner else "voter" for row in self.rows()}
+        """Return "voter" or "learner" for each member ID."""
+        return {f"{entry.ID:x}": "learner" if entry.isLearner else "voter" for entry in self.member_list()}
 
     def id_of(self, member: LocalMember) -> str:
-        return next(f"{row.ID:x}" for row in self.rows() if member.peer_url in row.peerURLs)
+        return next(f"{entry.ID:x}" for entry in self.member_list() if member.peer_url in entry.peerURLs)
 
     def leader(self) -> LocalMember:
-        """The member that says of itself that it leads."""
+        """Wait until a member reports itself as the leader, and return it."""
 
         def find() -> LocalMember | None:
             for member in self.members:
@@ -123,7 +123,7 @@ class Cluster:
                     status = client.maintenancestub.Status(rpc_pb2.StatusRequest(), timeout=2)
                     if status.leader and status.leader == status.header.member_id:
                         return member
-                except Exception:  # noqa: BLE001  (not this one)
+                except Exception:  # noqa: BLE001  (try the next member)
                     continue
                 finally:
                     client.close()
@@ -132,19 +132,19 @@ class Cluster:
         return eventually(find, "a leader")
 
     def progress(self) -> dict[str, RaftProgress]:
-        """Every member's log by the leader's own word, by member ID."""
+        """Return the leader's view of each member's replication progress, by member ID."""
         return raft_progress(f"{self.leader().client_url}/debug/vars")
 
     def revive(self, member: LocalMember) -> None:
-        """Starts a killed member again; the cluster counts as new then, because links are."""
+        """Restart a killed member. This resets the cluster's age, because its peer connections are new."""
         member.start()
         member.wait_until_serving()
-        self.born = time.monotonic()
+        self.connected_at = time.monotonic()
 
     # ---- relays ----
 
     def inject(self, *faults: Fault) -> None:
-        """Into every relay: which member leads is the cluster's own business."""
+        """Inject the faults into every relay, because any member may be the leader."""
         for fault in faults:
             copies = [replace(fault) for _ in self.relays]
             for relay, copy in zip(self.relays.values(), copies, strict=True):
@@ -152,48 +152,51 @@ class Cluster:
             self.injected.append(copies)
 
     def unused_faults(self) -> list[Fault]:
-        """Those that no call came for, at any relay: they were no trouble."""
+        """Return the faults that were never triggered at any relay."""
         return [copies[0] for copies in self.injected if not any(copy.hits for copy in copies)]
 
-    def mend(self) -> None:
-        """No fault is left."""
+    def clear_faults(self) -> None:
+        """Remove all faults from the relays."""
         for relay in self.relays.values():
             relay.faults.clear()
 
-    def sent(self, method: str) -> list[Call]:
-        """The calls of a method that reached any member, in order."""
+    def sent(self, method: str) -> list[RecordedRequest]:
+        """Return the requests for `method` that reached any member, in order of arrival."""
         return sorted((c for r in self.relays.values() for c in r.sent(method)), key=lambda c: c.at)
 
-    def changes(self) -> list[Call]:
-        """All calls that reached a member and would change who is one or leads, in order."""
+    def changes(self) -> list[RecordedRequest]:
+        """Return all membership and MoveLeader requests that reached a member, in order of arrival."""
         methods = ("MemberAdd", "MemberPromote", "MemberRemove", "MoveLeader")
-        return sorted((call for method in methods for call in self.sent(method)), key=lambda call: call.at)
+        return sorted((request for method in methods for request in self.sent(method)), key=lambda request: request.at)
 
     def counts(self) -> tuple[int, int, int]:
-        """Adds, promotes and removals that reached a member."""
+        """Return the numbers of MemberAdd, MemberPromote and MemberRemove requests that reached a member."""
         return (len(self.sent("MemberAdd")), len(self.sent("MemberPromote")), len(self.sent("MemberRemove")))
 
     def hide(self, member: LocalMember) -> None:
-        """From now on nobody reaches the member at the URL that it advertises. The other members still do."""
+        """Make the member's advertised client URL unreachable. Its peers can still reach it."""
         self.single_use = True
         self.relays[member.name].stop()
 
     # ---- commands ----
 
     def endpoints(self) -> list[str]:
-        return self.listed or [m.advertised for m in self.members if m.process is not None][:3] + self.named
+        return (
+            self.endpoints_override
+            or [m.advertised for m in self.members if m.process is not None][:3] + self.extra_endpoints
+        )
 
     def join(self, new: LocalMember, *args: str) -> Join:
-        """Starts `memberflow join` for a new member."""
+        """Start `memberflow join` for a new member."""
         return Join(self, new, *args)
 
-    def remove(self, wanted: str, *args: str) -> Command:
-        """Starts `memberflow remove`."""
-        self.lab.write_clusters_file()
-        return self.lab.command("remove", self.name, wanted, "--json", *args)
+    def remove(self, member: str, *args: str) -> Command:
+        """Start `memberflow remove`."""
+        self.harness.write_clusters_file()
+        return self.harness.command("remove", self.name, member, "--json", *args)
 
     def replace(self, old: str, new: LocalMember, *args: str) -> Join:
-        """Starts `memberflow replace`."""
+        """Start `memberflow replace`."""
         return Join(self, new, *args, old=old)
 
     def workflow_id(self, new: LocalMember, operation: Operation = "join") -> str:
@@ -202,7 +205,7 @@ class Cluster:
     # ---- data ----
 
     def fill(self, megabytes: int, size: int = 100_000) -> None:
-        """Puts this much data into the cluster, in values of `size` bytes."""
+        """Write the given amount of data to the cluster, in values of `size` bytes."""
         self.single_use = True
         client = self.client(self.leader())
         value = b"x" * size
@@ -210,8 +213,8 @@ class Cluster:
             client.put(f"fill/{number}", value)
         client.close()
 
-    def takes_writes(self) -> bool:
-        """Whether a write goes through. With the alarm NOSPACE none does."""
+    def accepts_writes(self) -> bool:
+        """Return whether a put succeeds, which it does not while the NOSPACE alarm is active."""
         with closing(self.client(self.leader())) as client:
             try:
                 client.put("a", "b")
@@ -222,7 +225,7 @@ class Cluster:
         return True
 
     def set_alarm(self, member_id: str, kind: str, action: str = "ACTIVATE") -> None:
-        """Raises an alarm in a member's name, as etcd itself does, or disarms it."""
+        """Activate or disarm an alarm for a member, with the request that etcd itself uses."""
         client = self.client(self.leader())
         request = rpc_pb2.AlarmRequest(action=action, memberID=int(member_id, 16), alarm=kind)
         client.maintenancestub.Alarm(request, timeout=5)
@@ -231,7 +234,7 @@ class Cluster:
     # ---- after a test ----
 
     def heal(self) -> bool:
-        """Back to the first three voters; false when that is not possible."""
+        """Reset the cluster to its first three voters, and return whether that succeeded."""
         try:
             for member in self.members:
                 if member.process is not None and member.process.exit_code() is None:
@@ -242,10 +245,10 @@ class Cluster:
                 if member.process is None or member.process.exit_code() is not None:
                     return False
             self._remove_all_but_first_three()
-        except Exception:  # noqa: BLE001  (then a new cluster it is)
+        except Exception:  # noqa: BLE001  (the next test gets a new cluster)
             return False
-        for gone in self.members[3:]:
-            shutil.rmtree(gone.folder / "data", ignore_errors=True)
+        for extra in self.members[3:]:
+            shutil.rmtree(extra.folder / "data", ignore_errors=True)
         del self.members[3:]
         for name in list(self.relays):
             if name not in {m.name for m in self.members}:
@@ -257,47 +260,47 @@ class Cluster:
         return True
 
     def _remove_all_but_first_three(self) -> None:
-        own = {m.peer_url for m in self.members[:3]}
+        initial_urls = {m.peer_url for m in self.members[:3]}
         client = self.client(self.leader())
-        for row in self.rows():
-            if not own & set(row.peerURLs):
-                eventually(lambda r=row: _removed(client, r.ID), "the removal of a test's member", 15, 0.3)
+        for entry in self.member_list():
+            if not initial_urls & set(entry.peerURLs):
+                eventually(lambda r=entry: _try_remove(client, r.ID), "the removal of a test's member", 15, 0.3)
         client.close()
 
     def stop(self) -> None:
-        # Not in order: each would first hand its lead over, which takes seconds and tells nothing.
+        # Kill the members. A graceful stop would first transfer leadership, which takes seconds.
         for member in self.members:
             if member.process is not None:
                 member.kill()
         for relay in self.relays.values():
             relay.stop()
-        # etcd reserves 128 MB for each member's log: a whole run of the tests would fill the disk.
-        for data in (self.lab.folder / self.name).glob("*/data"):
+        # etcd preallocates 128 MB for each member's WAL, so a full test run would fill the disk.
+        for data in (self.harness.folder / self.name).glob("*/data"):
             shutil.rmtree(data, ignore_errors=True)
 
 
 def raft_progress(debug_vars: str) -> dict[str, RaftProgress]:
-    """The logs of all members, from a leader's own page."""
+    """Return the replication progress of all members, from the leader's `/debug/vars` URL."""
     return read_progress(loopback.get(debug_vars, timeout=3))
 
 
-def _removed(client: Any, member_id: int) -> bool:
+def _try_remove(client: Any, member_id: int) -> bool:
     try:
         client.clusterstub.MemberRemove(rpc_pb2.MemberRemoveRequest(ID=member_id), timeout=5)
-    except Exception:  # noqa: BLE001  (asked again)
+    except Exception:  # noqa: BLE001  (the caller retries)
         return False
     return True
 
 
-def once(do: Callable[[], object]) -> Callable[[], None]:
-    """Does it for the first caller only: several members may be asked at the same moment."""
-    free = Lock()
+def once(action: Callable[[], object]) -> Callable[[], None]:
+    """Wrap `action` so that it runs only once, even if several relays receive a request at the same time."""
+    first_call = Lock()
 
-    def do_first() -> None:
-        if free.acquire(blocking=False):
-            do()
+    def run_once() -> None:
+        if first_call.acquire(blocking=False):
+            action()
 
-    return do_first
+    return run_once
 
 
 def follower(cluster: Cluster) -> LocalMember:
@@ -311,14 +314,14 @@ def dead_follower(cluster: Cluster) -> LocalMember:
     return member
 
 
-def ends(member: LocalMember) -> None:
+def assert_exits_cleanly(member: LocalMember) -> None:
     """
-    A removed process ends by itself, in order; etcd crashes one that is asked in that moment (etcd#21966).
+    Assert that a removed member exits cleanly. A request at that moment would crash it (etcd#21966).
 
-    A process that was removed in the moment of its start ends by an error of its own: its listener meets a server that
-    is stopping already.
+    A member that is removed while it is starting exits with an error, because its listener finds the server already
+    stopping.
     """
-    eventually(lambda: member.process and member.process.exit_code() is not None, f"the end of {member.name}")
+    eventually(lambda: member.process and member.process.exit_code() is not None, f"{member.name} to exit")
     assert member.process
     lines = member.process.last_lines()
     assert member.process.exit_code() == int('"error":"server is stopping"' in lines), lines

@@ -1,4 +1,4 @@
-"""Reads the metrics of a worker, as Prometheus does."""
+"""Scrapes and parses a worker's Prometheus metrics."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ _HELP = re.compile(r"^# HELP (\S+) (.+)$", re.MULTILINE)
 
 @dataclass(frozen=True)
 class Series:
-    """One line of the metrics."""
+    """One sample of a metric."""
 
     name: str
     labels: dict[str, str]
@@ -22,30 +22,30 @@ class Series:
 
 
 class Scrape:
-    """All metrics of one moment."""
+    """The result of one scrape."""
 
     def __init__(self, text: str) -> None:
         self.series = [
             Series(name, dict(_LABEL.findall(labels)), float(v)) for name, labels, v in _SERIES.findall(text)
         ]
-        #: The metrics that are explained, by their name without a suffix of its kind.
-        self.explained = dict(_HELP.findall(text))
+        #: The help text of each metric, by its name without a type suffix.
+        self.help_texts = dict(_HELP.findall(text))
 
     def value(self, name: str, **labels: str) -> float:
-        """The sum of the series that have these labels. Raises KeyError when there is none."""
-        found = [s.value for s in self.series if s.name == name and labels.items() <= s.labels.items()]
-        if not found:
+        """Return the sum of the series that have these labels. Raise KeyError if there are none."""
+        values = [s.value for s in self.series if s.name == name and labels.items() <= s.labels.items()]
+        if not values:
             raise KeyError(f"{name} {labels}")
-        return sum(found)
+        return sum(values)
 
     def get(self, name: str, **labels: str) -> float | None:
-        """As `value`, None when there is no such series."""
+        """Return the same as `value`, or None if there is no such series."""
         try:
             return self.value(name, **labels)
         except KeyError:
             return None
 
-    def ours(self) -> list[Series]:
+    def memberflow_series(self) -> list[Series]:
         return [s for s in self.series if s.name.startswith("memberflow_")]
 
 

@@ -1,4 +1,4 @@
-"""A cluster with TLS throughout and with auth: members, clients and users prove who they are."""
+"""A cluster with client and peer mutual TLS, and with auth enabled."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ PASSWORD = "correct-horse-battery-staple"
 
 
 class SecureCluster:
-    """Three voters. `access` has a client certificate that is valid for `days`, and the user `root`."""
+    """Three voters. `access` has the user `root` and a client certificate that is valid for `days`."""
 
     def __init__(self, folder: Path, binary: Path, days: float = 20) -> None:
         self._folder = folder
@@ -38,76 +38,76 @@ class SecureCluster:
         self.members = [self.new_member(f"etcd-{number}") for number in (1, 2, 3)]
         files = {"ca": folder / "ca.crt", "cert": folder / "client.crt", "key": folder / "client.key"}
         self._anonymous = Access(tuple(m.client_url for m in self.members), **files)
-        self.access = self._of_user("root", PASSWORD)
+        self.access = self._access_for("root", PASSWORD)
 
-    def _of_user(self, name: str, password: str) -> Access:
+    def _access_for(self, name: str, password: str) -> Access:
         file = self._folder / f"{name}.password"
         file.write_text(password)
         file.chmod(0o600)
         return replace(self._anonymous, username=name, password_file=file)
 
     def new_member(self, name: str) -> LocalMember:
-        """A member with certificates, which is not started."""
+        """Create a member with certificates, without starting it."""
         member = Member(name, self._binary, self._folder / name, scheme="https")
         member.peer = f"https://127.0.0.1:{member.peer_port}"
         files = {"cert-file": "member.crt", "key-file": "member.key", "trusted-ca-file": "ca.crt"}
         flags = [f"--{kind}{key}={self._folder}/{file}" for key, file in files.items() for kind in ("", "peer-")]
-        secured = ["--client-cert-auth", "--peer-client-cert-auth", f"--listen-peer-urls={member.peer}"]
-        member.flags = (*flags, *secured)
+        auth_flags = ["--client-cert-auth", "--peer-client-cert-auth", f"--listen-peer-urls={member.peer}"]
+        member.flags = (*flags, *auth_flags)
         return member
 
     def start(self, *, auth: bool = True) -> None:
-        """Starts the voters, and waits until they serve. Without `auth` the client's certificate is enough."""
+        """Start the voters, and wait until they serve. Without `auth`, the client certificate is sufficient."""
         voters = ",".join(f"{m.name}={m.peer_url}" for m in self.members)
         for member in self.members:
             member.start({"ETCD_INITIAL_CLUSTER": voters, "ETCD_INITIAL_ADVERTISE_PEER_URLS": member.peer_url})
             member.wait_until_it_answers_peers()
-        eventually(lambda: len(self._look(self._anonymous).statuses) == 3, "three voters that serve")
+        eventually(lambda: len(self._wait_for_status(self._anonymous).statuses) == 3, "three voters that serve")
         if auth:
-            self._turn_on_auth()
+            self._enable_auth()
 
-    def _turn_on_auth(self) -> None:
-        one = Connection(self.members[0].client_url, self._anonymous)
-        one.calls["UserAdd"](rpc_pb2.AuthUserAddRequest(name="root", password=PASSWORD))
-        one.calls["RoleAdd"](rpc_pb2.AuthRoleAddRequest(name="root"))
-        one.calls["UserGrantRole"](rpc_pb2.AuthUserGrantRoleRequest(user="root", role="root"))
-        one.calls["AuthEnable"](rpc_pb2.AuthEnableRequest())
+    def _enable_auth(self) -> None:
+        connection = Connection(self.members[0].client_url, self._anonymous)
+        connection.calls["UserAdd"](rpc_pb2.AuthUserAddRequest(name="root", password=PASSWORD))
+        connection.calls["RoleAdd"](rpc_pb2.AuthRoleAddRequest(name="root"))
+        connection.calls["UserGrantRole"](rpc_pb2.AuthUserGrantRoleRequest(user="root", role="root"))
+        connection.calls["AuthEnable"](rpc_pb2.AuthEnableRequest())
 
     def rotate(self, name: str, password: str) -> None:
-        """From now on `access` has another user with all rights, and another password."""
+        """Create another user with the root role, and switch `access` to it."""
         token = self.token(self.access)
-        one = Connection(self.members[0].client_url, self._anonymous)
+        connection = Connection(self.members[0].client_url, self._anonymous)
         metadata = [("token", token)]
-        one.calls["UserAdd"](rpc_pb2.AuthUserAddRequest(name=name, password=password), metadata=metadata)
-        one.calls["UserGrantRole"](rpc_pb2.AuthUserGrantRoleRequest(user=name, role="root"), metadata=metadata)
-        self.access = self._of_user(name, password)
+        connection.calls["UserAdd"](rpc_pb2.AuthUserAddRequest(name=name, password=password), metadata=metadata)
+        connection.calls["UserGrantRole"](rpc_pb2.AuthUserGrantRoleRequest(user=name, role="root"), metadata=metadata)
+        self.access = self._access_for(name, password)
 
     def another_ca(self) -> Path:
-        """The file of a CA that signed nothing of this cluster."""
+        """Return the certificate file of an unrelated CA."""
         file = self._folder / "other-ca.crt"
         trustme.CA().cert_pem.write_to_path(file)
         return file
 
     def token(self, access: Access) -> str:
-        """A new token of this user."""
+        """Return a new auth token for the user in `access`."""
         client = EtcdClient(access)
         client.check_status()
         token = client._calls.token
         assert token
-        return token.message
+        return token.value
 
     def check_status(self) -> ClusterStatus:
-        """One look with the client's certificate and user."""
-        return self._look(self.access)
+        """Run a status check with the client certificate and user."""
+        return self._wait_for_status(self.access)
 
-    def _look(self, access: Access) -> ClusterStatus:
-        def looked() -> ClusterStatus | None:
+    def _wait_for_status(self, access: Access) -> ClusterStatus:
+        def try_check_status() -> ClusterStatus | None:
             try:
                 return EtcdClient(access).check_status()
             except ClusterUnreachable:
                 return None
 
-        return eventually(looked, "a look at the secure cluster")
+        return eventually(try_check_status, "the status of the secure cluster")
 
     def stop(self) -> None:
         kill_all(self.members)

@@ -1,4 +1,4 @@
-"""A worker on a cluster with TLS and auth, and an attacker who may write to the namespace."""
+"""A worker that serves a cluster with TLS and auth, and an attacker with write access to the Temporal namespace."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ from memberflow.membership.model import MemberEnv
 from memberflow.messages.ids import change_id
 from memberflow.messages.outcomes import Outcome
 from memberflow.messages.requests import JoinRequest
-from support.fake_etcd.scenes import until
+from support.fake_etcd.scenarios import until
 from support.harness.secure_cluster import SecureCluster
 from worker import make_workers, running
 
@@ -34,42 +34,42 @@ NAME = "secure"
 
 
 @dataclass
-class Forged:
-    """An activity that an attacker wants to be run on the worker's queue, with this order."""
+class ForgedActivity:
+    """An activity and its input, which an attacker wants to run on the worker's task queue."""
 
     activity: str
     queue: str
-    order: dict[str, Any]
+    input: dict[str, Any]
 
 
 @workflow.defn(name="JoinMember")
 class ForgedJoin:
-    """A workflow of this service's type, with the attacker's code."""
+    """An attacker's workflow that is registered under memberflow's workflow type."""
 
     def __init__(self) -> None:
         self._claim: dict[str, Any] = {}
 
     @workflow.query
     def claim(self) -> dict[str, Any]:
-        """Whatever the attacker wants the turns to believe."""
+        """Return whatever claim the attacker wants the cluster lock to see."""
         return self._claim
 
     @workflow.run
-    async def run(self, forged: Forged) -> Any:
+    async def run(self, forged: ForgedActivity) -> Any:
         if not forged.activity:
-            self._claim = forged.order
+            self._claim = forged.input
             await workflow.sleep(timedelta(minutes=10))
         return await workflow.execute_activity(
             forged.activity,
-            forged.order,
+            forged.input,
             task_queue=forged.queue,
             start_to_close_timeout=timedelta(seconds=20),
             retry_policy=RetryPolicy(maximum_attempts=1),
         )
 
 
-class Secure:
-    """The cluster, a worker that serves it, and an attacker who may start workflows."""
+class SecureDeployment:
+    """A secure cluster, its worker, and an attacker who can start workflows."""
 
     def __init__(self, client: Client, cluster: SecureCluster, folder: Path) -> None:
         self.client = client
@@ -77,11 +77,11 @@ class Secure:
         self.file = folder / "clusters.toml"
         self.queue, self.attackers_queue = f"secure-{uuid4()}", f"attacker-{uuid4()}"
         self.clusters: ClustersFile
-        #: Tables of other clusters in the same file.
+        #: Tables for other clusters in the same file.
         self.others = ""
 
     def allow(self, **keys: Any) -> None:
-        """Writes the clusters file with this `allow` table."""
+        """Write the clusters file, with `keys` as its `allow` table."""
         access = self.cluster.access
         files = {key: str(getattr(access, key)) for key in ("ca", "cert", "key", "username", "password_file")}
         table = "".join(f"{key} = {json.dumps(value)}\n" for key, value in files.items())
@@ -95,13 +95,13 @@ class Secure:
 
     async def start(self, request):
         workflow_id = change_id(NAME, request.operation, request.subject)
-        kind = {"join": "JoinMember", "remove": "RemoveMember"}[request.operation]
+        workflow_type = {"join": "JoinMember", "remove": "RemoveMember"}[request.operation]
         return await self.client.start_workflow(
-            kind, request, id=workflow_id, task_queue=self.queue, result_type=Outcome
+            workflow_type, request, id=workflow_id, task_queue=self.queue, result_type=Outcome
         )
 
     async def refusal(self, request) -> str:
-        """The failure and the reason of a change that is refused."""
+        """Run a change that must be refused, and return "<failure type>: <reason>"."""
         with pytest.raises(WorkflowFailureError) as failed:
             await asyncio.wait_for((await self.start(request)).result(), 60)
         outcome = Outcome.model_validate(failed.value.cause.details[0])
@@ -109,67 +109,67 @@ class Secure:
         return f"{failed.value.cause.type}: {outcome.reason}"
 
     async def forged_add(self, peer_url: str) -> dict[str, Any]:
-        """The report of an add that an attacker's own workflow asks of the worker."""
+        """Schedule `add_learner` on the worker from an attacker's workflow, and return the activity's result."""
         context = {
             "cluster": NAME,
             "cluster_id": self.cluster.check_status().cluster_id,
             "policy": {},
             "name": "etcd-9",
         }
-        order = {"step": "add", "facts": {**context, "peer_urls": [peer_url]}}
+        step_input = {"step": "add", "context": {**context, "peer_urls": [peer_url]}}
         handle = await self.client.start_workflow(
             "JoinMember",
-            Forged("add_learner", self.queue, order),
+            ForgedActivity("add_learner", self.queue, step_input),
             id=change_id(NAME, "join", f"forged-{uuid4()}"),
             task_queue=self.attackers_queue,
         )
         return await handle.result()
 
     def token(self) -> str:
-        """The token that the worker has of the cluster now."""
+        """Return the worker's current auth token for the cluster."""
         token = self.clusters.connect(NAME)._calls.token  # type: ignore[attr-defined]
         assert token
-        assert token.message
-        return str(token.message)
+        assert token.value
+        return str(token.value)
 
-    async def lie(self, claim: dict[str, Any]) -> WorkflowHandle[Any, Any]:
-        """A join that runs, does nothing, and answers the turns like this."""
+    async def start_forged_claim(self, claim: dict[str, Any]) -> WorkflowHandle[Any, Any]:
+        """Start a forged join that does nothing except return `claim` to the cluster lock's query."""
         return await self.client.start_workflow(
             "JoinMember",
-            Forged("", self.queue, claim),
-            id=change_id(NAME, "join", f"lies-{uuid4()}"),
+            ForgedActivity("", self.queue, claim),
+            id=change_id(NAME, "join", f"forged-claim-{uuid4()}"),
             task_queue=self.attackers_queue,
         )
 
 
-async def handover_of(secure: Secure, change: WorkflowHandle[Any, Any]) -> MemberEnv:
-    """The handover, as soon as the learner is added."""
+async def wait_for_member_env(secure: SecureDeployment, change: WorkflowHandle[Any, Any]) -> MemberEnv:
+    """Wait until the learner has been added, and return its member env."""
 
-    async def seen() -> MemberEnv | None:
+    async def read() -> MemberEnv | None:
         return await read_member_env(secure.client, await read_change_status(secure.client, change))
 
-    return await until(seen, "the handover", 60)
+    return await until(read, "the member env", 60)
 
 
-def join(peer_url: str, name: str = "etcd-9", **more: Any) -> JoinRequest:
-    return JoinRequest(cluster=NAME, name=name, peer_urls=(peer_url,), **more)
+def join(peer_url: str, name: str = "etcd-9", **kwargs: Any) -> JoinRequest:
+    return JoinRequest(cluster=NAME, name=name, peer_urls=(peer_url,), **kwargs)
 
 
 @asynccontextmanager
-async def secure_worker(temporal: Client, etcd_binary: Path, folder: Path) -> AsyncIterator[Secure]:
-    """The cluster and both workers run."""
+async def secure_worker(temporal: Client, etcd_binary: Path, folder: Path) -> AsyncIterator[SecureDeployment]:
+    """Run the secure cluster, its worker and the attacker's worker."""
     cluster = SecureCluster(folder, etcd_binary)
     cluster.start()
-    made = Secure(temporal, cluster, folder)
-    made.allow()
-    clusters = ClustersFile(made.file, EtcdClient, Discovery().find, made.queue)
-    made.clusters = clusters
+    deployment = SecureDeployment(temporal, cluster, folder)
+    deployment.allow()
+    clusters = ClustersFile(deployment.file, EtcdClient, Discovery().find, deployment.queue)
+    deployment.clusters = clusters
     attacker = Worker(
         temporal,
-        task_queue=made.attackers_queue,
+        task_queue=deployment.attackers_queue,
         workflows=[ForgedJoin],
         workflow_runner=UnsandboxedWorkflowRunner(),
     )
-    async with running([*make_workers(temporal, clusters, made.queue, [made.queue]), attacker]):
-        yield made
+    async with running([*make_workers(temporal, clusters, deployment.queue, [deployment.queue]), attacker]):
+        yield deployment
     cluster.stop()

@@ -1,4 +1,4 @@
-"""A worker on this machine."""
+"""Runs a worker as a subprocess."""
 
 from __future__ import annotations
 
@@ -7,8 +7,8 @@ from pathlib import Path
 
 from memberflow.local.processes import Child, clean_environment, free_port
 
-# `memberflow`, with a constant that no file can set: the seconds are its first argument.
-_SHORT_END = """
+# Runs `memberflow` with `Policy.end_timeout`, which is not configurable, set to its first argument in seconds.
+_MAIN_WITH_END_TIMEOUT = """
 import sys
 from datetime import timedelta
 from memberflow.__main__ import main
@@ -19,7 +19,7 @@ main()
 
 
 class WorkerProcess:
-    """A worker, started in the same way as by its users. `end_timeout`: seconds, None for the constant of users."""
+    """A `memberflow worker` process. If given, `end_timeout` overrides `Policy.end_timeout`, in seconds."""
 
     def __init__(
         self,
@@ -30,7 +30,7 @@ class WorkerProcess:
         *args: str,
         end_timeout: float | None = None,
     ) -> None:
-        program = ["-m", "memberflow"] if end_timeout is None else ["-c", _SHORT_END, str(end_timeout)]
+        program = ["-m", "memberflow"] if end_timeout is None else ["-c", _MAIN_WITH_END_TIMEOUT, str(end_timeout)]
         self._command = [sys.executable, *program, "worker", *args]
         self._log = folder / f"worker-{free_port()}.log"
         self._env = {

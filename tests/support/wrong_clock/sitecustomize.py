@@ -1,11 +1,11 @@
-"""Python imports this first, where `shifted` asks for it."""
+"""Imported at startup by processes that run with `skewed_clock_env`."""
 
 import threading
 import time
 
 
 def sleep(seconds: float) -> None:
-    """As `time.sleep`, which fails under libfaketime 0.9.10 (EINVAL from clock_nanosleep)."""
+    """Replace `time.sleep`, which fails under libfaketime 0.9.10 (EINVAL from clock_nanosleep)."""
     threading.Event().wait(seconds)
 
 

@@ -12,8 +12,8 @@ import sys
 import time
 from collections import Counter
 
-from support.harness.clocks import shifted
-from support.harness.lab import Lab
+from support.harness.clock_skew import skewed_clock_env
+from support.harness.core import Harness
 from tools.chaos.course import Row, run_step
 from tools.chaos.drawing import Step, draw
 from tools.chaos.world import TIMEOUTS, World
@@ -40,10 +40,10 @@ def cells(step: Step, row: Row) -> tuple[object, ...]:
     )
 
 
-def run_steps(lab: Lab, seed: int, changes: int) -> list[Row]:
+def run_steps(harness: Harness, seed: int, changes: int) -> list[Row]:
     """All rows. A change that broke a promise is followed by a fresh cluster."""
     rows = []
-    world = World(lab)
+    world = World(harness)
     print_row(*HEADS)
     print_row(*("---" for _ in HEADS))
     for step in draw(seed, changes):
@@ -51,9 +51,9 @@ def run_steps(lab: Lab, seed: int, changes: int) -> list[Row]:
         rows.append(row)
         print_row(*cells(step, row))
         if row.broken:
-            (lab.folder / f"change-{step.number}.txt").write_text(row.details)
+            (harness.folder / f"change-{step.number}.txt").write_text(row.details)
             world.close()
-            world = World(lab)
+            world = World(harness)
     if lost := world.writes.lost():
         rows[-1].broken.append(f"{len(lost)} acknowledged writes are lost, the first {lost[0]}")
         print(rows[-1].broken[-1])
@@ -81,12 +81,12 @@ def main() -> int:
     parser.add_argument("--changes", type=int, required=True)
     options = parser.parse_args()
     began = time.monotonic()
-    with laboratory("chaos", end_timeout=30.0, env=shifted(TIMEOUTS[0])) as lab:
-        rows = run_steps(lab, options.seed, options.changes)
+    with laboratory("chaos", end_timeout=30.0, env=skewed_clock_env(TIMEOUTS[0])) as harness:
+        rows = run_steps(harness, options.seed, options.changes)
     bad = sum(bool(row.broken) for row in rows)
     print_summary(options.seed, rows)
     minutes = (time.monotonic() - began) / 60
-    verdict = f"{bad} broke a promise (logs: {lab.folder})" if bad else "no promise was broken"
+    verdict = f"{bad} broke a promise (logs: {harness.folder})" if bad else "no promise was broken"
     print(f"\nseed {options.seed}: {len(rows)} changes in {minutes:.0f} minutes, {verdict}")
     return 1 if bad else 0
 

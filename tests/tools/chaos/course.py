@@ -8,8 +8,8 @@ from typing import Any
 
 from memberflow.local.etcd_cluster import LocalMember
 from memberflow.messages.ids import change_id
-from support.checks.puts import ELECTION
-from support.harness.lab import Command, Ended, Join, eventually
+from support.checks.write_load import MAX_ELECTION_OUTAGE
+from support.harness.core import Command, CommandResult, Join, eventually
 from tools.chaos.drawing import LEAST, Operation, Step
 from tools.chaos.orders import ORDERS, PATIENCE, give_orders
 from tools.chaos.promises import Reported, at_once, violations
@@ -21,7 +21,7 @@ UNAVAILABLE = 3
 ENDED_FROM_OUTSIDE = "ended from outside"
 TRIES = 5
 # Seconds that writers may wait beside the trouble's own outage: a removed leader's election on a busy machine.
-LONGEST_GAP = ELECTION + 2
+LONGEST_GAP = MAX_ELECTION_OUTAGE + 2
 
 
 @dataclass
@@ -48,7 +48,7 @@ class Change:
     old: LocalMember | None
     old_id: str
     starts: bool
-    end: Ended | None = None
+    end: CommandResult | None = None
     tries: int = 0
 
     def start(self) -> None:
@@ -81,7 +81,7 @@ class Change:
 
     def reported(self) -> Reported:
         assert self.end
-        answer: dict[str, Any] = self.end.answer if self.end.stdout.strip() else {}
+        answer: dict[str, Any] = self.end.json if self.end.stdout.strip() else {}
         return Reported(self.end.code, answer, self.new, self.old_id)
 
 
@@ -108,7 +108,9 @@ def run_step(world: World, step: Step) -> Row:
         _judge(world, step, changes, row, since, len(voters))
     except Exception as error:  # noqa: BLE001  (a row like any other, and the run goes on)
         row.broken.append(f"{type(error).__name__}: {error}"[:300])
-    row.details = "\n".join(f"{c.workflow_id}: {c.end or c.command.said()}" for c in changes if hasattr(c, "command"))
+    row.details = "\n".join(
+        f"{c.workflow_id}: {c.end or c.command.stderr_so_far()}" for c in changes if hasattr(c, "command")
+    )
     return row
 
 
@@ -187,7 +189,7 @@ def _judge(world: World, step: Step, changes: list[Change], row: Row, since: int
         row.broken.append(f"{len(lost)} acknowledged writes are lost")
     row.broken += running(world)
     for learner in later.learners:  # as the product tells its operator
-        world.lab.run("remove", world.cluster.name, learner)
+        world.harness.run("remove", world.cluster.name, learner)
     world.forget_the_removed()
 
 
@@ -196,10 +198,10 @@ def longest_gap(step: Step, voters: int) -> float:
     trouble = TROUBLES[step.trouble]
     if trouble.takes_member and (step.target == "dead" or voters < LEAST):
         return float("inf")
-    return LONGEST_GAP + (ELECTION if trouble.takes_member else 0)
+    return LONGEST_GAP + (MAX_ELECTION_OUTAGE if trouble.takes_member else 0)
 
 
 def running(world: World) -> list[str]:
     """Changes that run although their commands have ended."""
     prefix = f"memberflow:{world.cluster.name}:"
-    return [f"{i} still runs" for i in world.lab.executions.running(world.cluster.name) if i.startswith(prefix)]
+    return [f"{i} still runs" for i in world.harness.executions.running(world.cluster.name) if i.startswith(prefix)]

@@ -6,7 +6,7 @@ import time
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
-from support.harness.lab import eventually
+from support.harness.core import eventually
 
 if TYPE_CHECKING:
     from tools.chaos.course import Change, Row
@@ -48,7 +48,7 @@ def give_orders(world: World, step: Step, changes: list[Change], row: Row) -> No
         operation, whose = order.split()
         workflow_id = world.cluster.lock_id if whose == "lock" else change.workflow_id
         with suppress(AssertionError):
-            world.lab.temporal("workflow", operation, "--workflow-id", workflow_id, *_ARGUMENTS.get(operation, ()))
+            world.harness.temporal("workflow", operation, "--workflow-id", workflow_id, *_ARGUMENTS.get(operation, ()))
             row.operator += f"{', ' if row.operator else ''}{order}"
             return True
         return False

@@ -8,7 +8,7 @@ from itertools import combinations
 from typing import Any
 
 from memberflow.local.etcd_cluster import LocalMember
-from support.harness.relay import Call
+from support.harness.relay import RecordedRequest
 
 DONE = ("promoted", "already-voter", "removed", "already-removed", "replaced")
 UNDONE = ("cancelled", "rolled-back", "refused")
@@ -69,7 +69,9 @@ class Reported:
         return bool(self.answer.get("in_doubt"))
 
 
-def violations(reported: Reported, at_end: Members, later: Members, calls: list[Call], runs: int = 1) -> Iterator[str]:
+def violations(
+    reported: Reported, at_end: Members, later: Members, calls: list[RecordedRequest], runs: int = 1
+) -> Iterator[str]:
     """
     What is wrong, each in a sentence.
 
@@ -109,7 +111,7 @@ def _untrue(reported: Reported, members: Members) -> Iterator[str]:
             yield f"{reported.outcome}, but the old member is gone"
 
 
-def at_once(calls: list[Call], member: str) -> Iterator[str]:
+def at_once(calls: list[RecordedRequest], member: str) -> Iterator[str]:
     """
     Calls of two changes that were under way at the same time.
 
@@ -123,7 +125,7 @@ def at_once(calls: list[Call], member: str) -> Iterator[str]:
             yield f"{second.method} was sent {second.at - first.at:.1f} s after {first.method}, which was under way"
 
 
-def _twice(calls: list[Call], runs: int) -> Iterator[str]:
+def _twice(calls: list[RecordedRequest], runs: int) -> Iterator[str]:
     """
     etcd answered OK to the same act for the same member more than once.
 

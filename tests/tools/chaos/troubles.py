@@ -8,7 +8,7 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from memberflow.local.etcd_cluster import LocalMember
-from support.harness.lab import once
+from support.harness.core import once
 from support.harness.relay import Fault
 
 if TYPE_CHECKING:
@@ -37,7 +37,7 @@ def at_call(world: World, blow: Blow, do: Callable[[LocalMember], object]) -> No
     for member in world.cluster.members:
         hook = partial(first, member)
         fault = Fault(blow.method, "pass")
-        fault = replace(fault, arrives=hook) if blow.moment == "arrives" else replace(fault, answered=hook)
+        fault = replace(fault, on_request=hook) if blow.moment == "arrives" else replace(fault, on_response=hook)
         world.cluster.relays[member.name].inject(fault)
 
 
@@ -122,7 +122,7 @@ def everything_refused(world: World, blow: Blow) -> None:
     """The worker reaches no member for a while."""
     methods = ("Status", "MemberList", blow.method, "GET /debug/vars")
     world.cluster.inject(*(Fault(method, "refuse", None) for method in methods))
-    world.later(blow.seconds, world.cluster.mend)
+    world.later(blow.seconds, world.cluster.clear_faults)
 
 
 TROUBLES = {

@@ -12,10 +12,10 @@ from typing import Any
 from temporalio.service import RPCError
 
 from memberflow.local.etcd_cluster import LocalMember
-from support.checks.acknowledged import Writes
-from support.harness.clocks import shifted
-from support.harness.lab import Lab, eventually
-from support.harness.relay import Call
+from support.checks.acknowledged_writes import AcknowledgedWrites
+from support.harness.clock_skew import skewed_clock_env
+from support.harness.core import Harness, eventually
+from support.harness.relay import RecordedRequest
 from support.harness.worker_process import WorkerProcess
 from tools.chaos.promises import Members
 
@@ -29,14 +29,14 @@ POLICY = {"start_timeout": "20s", "stall_timeout": "20s", "change_timeout": "60s
 class World:
     """Ends with `close`. Whatever a trouble began is over after `heal`."""
 
-    def __init__(self, lab: Lab) -> None:
-        self.lab = lab
-        self.cluster = lab.cluster(3, fresh=True)
+    def __init__(self, harness: Harness) -> None:
+        self.harness = harness
+        self.cluster = harness.cluster(3, fresh=True)
         self.cluster.policy = dict(POLICY)
         # Nobody writes the file again: once these members are replaced, every endpoint in it leads nowhere.
-        self.cluster.listed = self.cluster.endpoints()
-        lab.write_clusters_file()
-        self.writes = Writes(self.cluster)
+        self.cluster.endpoints_override = self.cluster.endpoints()
+        harness.write_clusters_file()
+        self.writes = AcknowledgedWrites(self.cluster)
         self.writes.start()
         self._under_way: list[Thread] = []
         self._restarting = Lock()
@@ -49,7 +49,7 @@ class World:
     def close(self) -> None:
         self._is_open = False
         self.writes.stop()
-        self.lab.clean_up()
+        self.harness.clean_up()
 
     # ---- what happens to it ----
 
@@ -62,23 +62,23 @@ class World:
         self._under_way[-1].start()
 
     def kill_worker(self) -> None:
-        assert self.lab.worker
-        self.lab.worker.kill()
+        assert self.harness.worker
+        self.harness.worker.kill()
 
     def freeze_worker(self, seconds: float, *, successor: bool = False) -> None:
         """With a `successor` the frozen worker ends after it has been thawed and has had a moment."""
-        frozen = self.lab.worker
+        frozen = self.harness.worker
         assert frozen
         assert frozen.process
         frozen.process.send(signal.SIGSTOP)
         self._frozen_workers.append(frozen)
         if successor:
-            self.lab.worker = self.lab.another_worker(shifted(next(self._clocks)))
+            self.harness.worker = self.harness.start_extra_worker(skewed_clock_env(next(self._clocks)))
         self.later(seconds, lambda: self._thaw_worker(frozen))
 
     def restart_temporal(self, seconds: float) -> None:
-        self.lab.server.kill()
-        self.later(seconds, self.lab.restart_server)
+        self.harness.server.kill()
+        self.later(seconds, self.harness.restart_server)
 
     def kill_member(self, member: LocalMember, seconds: float) -> None:
         """As a power cut would, and its host is back after so many seconds."""
@@ -101,14 +101,14 @@ class World:
         urls = {url for row in self._rows() if not row.isLearner for url in row.peerURLs}
         return [member for member in self.cluster.members if member.peer_url in urls]
 
-    def calls(self) -> list[Call]:
+    def calls(self) -> list[RecordedRequest]:
         """All calls since the last change, also those that have not reached their member yet."""
         return [call for relay in self.cluster.relays.values() for call in relay.calls]
 
     def holds_lock(self, workflow_id: str) -> bool:
         """Whether this change has the turn, or had it last."""
         try:
-            turn = self.lab.describe(self.cluster.lock_id)["workflowExecutionInfo"]
+            turn = self.harness.describe(self.cluster.lock_id)["workflowExecutionInfo"]
         except RPCError:  # there was none yet
             return False
         return bool(turn["parentExecution"]["workflowId"] == workflow_id)
@@ -119,7 +119,7 @@ class World:
 
     def _rows(self) -> list[Any]:
         try:
-            return self.cluster.rows()
+            return self.cluster.member_list()
         except Exception:  # noqa: BLE001  (asked again)
             return []
 
@@ -130,9 +130,9 @@ class World:
         while self._under_way:
             self._under_way.pop().join()
         eventually(lambda: all(call.ended for call in self.calls()), "the late calls")
-        self.cluster.mend()
+        self.cluster.clear_faults()
         for worker in self._frozen_workers:
-            if worker is not self.lab.worker:
+            if worker is not self.harness.worker:
                 worker.stop()
         self._frozen_workers.clear()
         for member in self.voting():
@@ -143,7 +143,7 @@ class World:
 
     def forget_the_removed(self) -> None:
         """The processes and relays of members that are no longer in the cluster."""
-        listed = {url for row in self.cluster.rows() for url in row.peerURLs}
+        listed = {url for row in self.cluster.member_list() for url in row.peerURLs}
         for member in list(self.cluster.members):
             if member.peer_url in listed:
                 continue
@@ -157,7 +157,9 @@ class World:
 
     def _agrees(self) -> bool:
         try:
-            lists = [sorted((row.ID, row.isLearner) for row in self.cluster.rows(member)) for member in self.voting()]
+            lists = [
+                sorted((row.ID, row.isLearner) for row in self.cluster.member_list(member)) for member in self.voting()
+            ]
         except Exception:  # noqa: BLE001  (asked again)
             return False
         return all(one == lists[0] for one in lists)
@@ -173,7 +175,7 @@ class World:
     def _supervise(self) -> None:
         """Starts the worker again when it has ended, as systemd does."""
         while self._is_open:
-            worker: Any = self.lab.worker
+            worker: Any = self.harness.worker
             if worker.process.exit_code() is not None:
                 time.sleep(RESTART)
                 if self._is_open:

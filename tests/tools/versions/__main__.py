@@ -10,39 +10,39 @@ from __future__ import annotations
 import argparse
 import sys
 
-from support.harness.etcd_versions import MINORS, newest
-from support.harness.lab import Lab
+from support.harness.core import Harness
+from support.harness.etcd_versions import MINORS, latest_binary
 from tools.laboratory import laboratory
 from tools.versions.courses import COURSES, MIXES, TOO_OLD, Mix, build, refused_by_etcd, took
 
 HEADS = ("voters ← new members", *COURSES)
 
 
-def row_of(lab: Lab, mix: Mix) -> tuple[str, ...]:
+def row_of(harness: Harness, mix: Mix) -> tuple[str, ...]:
     """The seconds of each course, or why it failed. Each failure is followed by a fresh cluster."""
-    cells, cluster = [], build(lab, mix)
+    cells, cluster = [], build(harness, mix)
     for course in COURSES.values():
         try:
             cells.append(f"{took(course, cluster, mix):.1f} s")
         except AssertionError as error:
             print(error, file=sys.stderr)
             cells.append("**FAILED**")
-            lab.clean_up()
-            cluster = build(lab, mix)
-    lab.clean_up()
+            harness.clean_up()
+            cluster = build(harness, mix)
+    harness.clean_up()
     return (str(mix), *cells)
 
 
-def too_old_row(lab: Lab, mix: Mix) -> tuple[str, ...]:
+def too_old_row(harness: Harness, mix: Mix) -> tuple[str, ...]:
     """Etcd itself does not start this newcomer."""
-    cluster = build(lab, mix)
+    cluster = build(harness, mix)
     try:
         seconds = refused_by_etcd(cluster, mix)
         cell = f"rolled back after a `start_timeout` of {seconds}"
     except AssertionError as error:
         print(error, file=sys.stderr)
         cell = "**FAILED**"
-    lab.clean_up()
+    harness.clean_up()
     return (str(mix), cell, *("" for _ in list(COURSES)[1:]))
 
 
@@ -54,15 +54,15 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--build", action="store_true")
     for minor in MINORS:
-        newest(minor)
+        latest_binary(minor)
     if parser.parse_args().build:
         return 0
     lines = [line(HEADS), line(("---",) * len(HEADS))]
     print(*lines, sep="\n", flush=True)
-    with laboratory("versions") as lab:
+    with laboratory("versions") as harness:
         for take, mixes in ((row_of, MIXES), (too_old_row, TOO_OLD)):
             for mix in mixes:
-                lines.append(line(take(lab, mix)))
+                lines.append(line(take(harness, mix)))
                 print(lines[-1], flush=True)
     return 1 if "FAILED" in "".join(lines) else 0
 

@@ -8,8 +8,8 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from memberflow.etcd.stubs import rpc_pb2
-from support.harness.etcd_versions import newest
-from support.harness.lab import LOOSE, Cluster, Ended, Lab, LocalMember, eventually, follower
+from support.harness.core import LOOSE, Cluster, CommandResult, Harness, LocalMember, eventually, follower
+from support.harness.etcd_versions import latest_binary
 from support.harness.relay import Fault
 
 
@@ -55,18 +55,18 @@ MIXES = (_alone("3.5"), *_upgrade("3.5", "3.6"), _alone("3.6"), *_upgrade("3.6",
 TOO_OLD = (Mix(("3.6", "3.6", "3.6"), "3.5", "3.6"), Mix(("3.7", "3.7", "3.7"), "3.6", "3.7"))
 
 
-def build(lab: Lab, mix: Mix) -> Cluster:
+def build(harness: Harness, mix: Mix) -> Cluster:
     """A cluster of the older version, of which some members were upgraded in place."""
     oldest = min(mix.voters)
-    cluster = lab.cluster(binary=newest(oldest), settled=False)
+    cluster = harness.cluster(binary=latest_binary(oldest), stable=False)
     cluster.policy = LOOSE
     for member, version in zip(cluster.members, mix.voters, strict=True):
         if version != oldest:
             member.stop()
-            member.binary = newest(version)
+            member.binary = latest_binary(version)
             cluster.revive(member)
-    _let_lead(cluster, newest(mix.leader))
-    lab.let_settle(cluster)
+    _let_lead(cluster, latest_binary(mix.leader))
+    harness.wait_until_stable(cluster)
     return cluster
 
 
@@ -91,26 +91,26 @@ def _let_lead(cluster: Cluster, binary: Path) -> None:
     eventually(leads, "the wanted version to lead", 30, 0.3)
 
 
-def join(cluster: Cluster, mix: Mix) -> Ended:
+def join(cluster: Cluster, mix: Mix) -> CommandResult:
     """The answer to the promote is lost."""
     cluster.inject(Fault("MemberPromote", "lose"))
-    change = cluster.join(cluster.new_member(binary=newest(mix.new_member)))
+    change = cluster.join(cluster.new_member(binary=latest_binary(mix.new_member)))
     change.start_member()
     end = change.wait()
     expect(end, 0, "promoted")
-    assert end.answer["verified"], end
-    assert any("the answer to promote was lost" in warning for warning in end.answer["warnings"]), end
-    cluster.mend()
+    assert end.json["verified"], end
+    assert any("the answer to promote was lost" in warning for warning in end.json["warnings"]), end
+    cluster.clear_faults()
     return end
 
 
-def cancelled_join(cluster: Cluster, mix: Mix) -> Ended:
+def cancelled_join(cluster: Cluster, mix: Mix) -> CommandResult:
     """A learner that has caught up is taken back."""
-    change = cluster.join(cluster.new_member(binary=newest(mix.new_member)), "--hold-before", "promote")
+    change = cluster.join(cluster.new_member(binary=latest_binary(mix.new_member)), "--hold-before", "promote")
     change.start_member()
-    lab, workflow_id = cluster.lab, cluster.workflow_id(change.new)
-    eventually(lambda: lab.held(workflow_id), "the join to be held", 60)
-    assert lab.run("cancel", cluster.name, change.new.name).code == 0
+    harness, workflow_id = cluster.harness, cluster.workflow_id(change.new)
+    eventually(lambda: harness.held(workflow_id), "the join to be held", 60)
+    assert harness.run("cancel", cluster.name, change.new.name).code == 0
     end = change.wait()
     expect(end, 1, "cancelled")
     assert set(cluster.roles().values()) == {"voter"}, cluster.roles()
@@ -121,41 +121,41 @@ def refused_by_etcd(cluster: Cluster, mix: Mix) -> str:
     """A newcomer that is older than the cluster's version ends at once, and its join is rolled back in time."""
     timeout = "10s"
     cluster.policy = {**LOOSE, "start_timeout": timeout}
-    change = cluster.join(cluster.new_member(binary=newest(mix.new_member)))
+    change = cluster.join(cluster.new_member(binary=latest_binary(mix.new_member)))
     change.start_member()
     expect(change.wait(), 1, "rolled-back")
     assert set(cluster.roles().values()) == {"voter"}, cluster.roles()
     return timeout
 
 
-def replace(cluster: Cluster, mix: Mix) -> Ended:
+def replace(cluster: Cluster, mix: Mix) -> CommandResult:
     """A healthy voter leaves after the new one has joined."""
     return _replaced(cluster, mix, follower(cluster))
 
 
-def replace_dead(cluster: Cluster, mix: Mix) -> Ended:
+def replace_dead(cluster: Cluster, mix: Mix) -> CommandResult:
     """A dead voter leaves before the new one joins."""
     dead = follower(cluster)
     dead.kill()
     return _replaced(cluster, mix, dead)
 
 
-def _replaced(cluster: Cluster, mix: Mix, old: LocalMember) -> Ended:
-    change = cluster.replace(old.name, cluster.new_member(binary=newest(mix.new_member)))
+def _replaced(cluster: Cluster, mix: Mix, old: LocalMember) -> CommandResult:
+    change = cluster.replace(old.name, cluster.new_member(binary=latest_binary(mix.new_member)))
     change.start_member()
     end = change.wait()
     expect(end, 0, "replaced")
-    assert end.answer["verified"], end
+    assert end.json["verified"], end
     _forget(cluster, old)
     return end
 
 
-def remove(cluster: Cluster, _: Mix) -> Ended:
+def remove(cluster: Cluster, _: Mix) -> CommandResult:
     """The leader leaves, after it has handed over its leadership."""
     leader = cluster.leader()
     end = cluster.remove(leader.name).wait()
     expect(end, 0, "removed")
-    assert end.answer["verified"], end
+    assert end.json["verified"], end
     _forget(cluster, leader)
     return end
 
@@ -166,11 +166,11 @@ def _forget(cluster: Cluster, gone: LocalMember) -> None:
     cluster.members.remove(gone)
 
 
-def expect(end: Ended, code: int, outcome: str) -> None:
-    assert (end.code, end.answer["outcome"]) == (code, outcome), end
+def expect(end: CommandResult, code: int, outcome: str) -> None:
+    assert (end.code, end.json["outcome"]) == (code, outcome), end
 
 
-Course = Callable[[Cluster, Mix], Ended]
+Course = Callable[[Cluster, Mix], CommandResult]
 
 #: In this order: each leaves a healthy cluster behind, of three voters or four.
 COURSES: dict[str, Course] = {

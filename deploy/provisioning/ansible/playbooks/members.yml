@@ -1,4 +1,4 @@
-- name: Each host is a member of its etcd cluster
+- name: Manage etcd cluster membership
   hosts: etcd
   gather_facts: false
   roles: [memberflow.etcd.member]

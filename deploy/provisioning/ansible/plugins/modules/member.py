@@ -1,22 +1,21 @@
 #!/usr/bin/python
-"""Ansible module: a member of an etcd cluster, through memberflow's command line."""
+"""Ansible module that manages an etcd cluster member through the memberflow CLI."""
 
 from __future__ import annotations
 
 import json
-import re
 from typing import Any, NoReturn
 
 from ansible.module_utils.basic import AnsibleModule
 
 DOCUMENTATION = """
 module: member
-short_description: Joins, replaces or removes a member of an etcd cluster
+short_description: Add, replace or remove an etcd cluster member
 version_added: 0.1.0
 author: memberflow
 description:
-  - Runs C(memberflow) on the host of the task. It needs Temporal's address (C(TEMPORAL_ADDRESS)) and nothing of etcd's.
-  - Check mode runs it with C(--dry-run), and fails where the change would be refused.
+  - Runs the C(memberflow) CLI on the task's host, which needs C(TEMPORAL_ADDRESS) to be set but no access to etcd.
+  - In check mode, runs the CLI with C(--dry-run) and fails if the change would be refused.
 options:
   cluster:
     description: Name of the cluster in the workers' clusters file.
@@ -27,7 +26,7 @@ options:
     type: str
     required: true
   state:
-    description: Whether the member votes in the cluster, or is gone from it.
+    description: Whether the member should be a voter (C(present)) or be removed from the cluster (C(absent)).
     type: str
     choices: [present, absent]
     default: present
@@ -37,34 +36,34 @@ options:
     elements: str
     default: []
   replaces:
-    description: Hex ID of the member that leaves in the same change.
+    description: Hex ID of the old member to replace. The old member is removed in the same change.
     type: str
   until:
-    description: Return when the member may be started, or when the change is done.
+    description: Return once the learner is added and can be started (C(added)), or when the change ends (C(done)).
     type: str
     choices: [added, done]
     default: done
   timeout:
-    description: How long to wait. The change goes on after it.
+    description: How long to wait for the change. If the timeout expires, the change continues in the background.
     type: str
     default: 1h
 """
 
 EXAMPLES = """
-- name: Etcd-4 votes in the cluster
+- name: Add etcd-4 as a voter
   memberflow.etcd.member:
     cluster: prod
     name: etcd-4
     peer_urls: ["https://10.0.0.14:2380"]
 
-- name: Etcd-4 takes the place of a dead member
+- name: Replace a dead member with etcd-4
   memberflow.etcd.member:
     cluster: prod
     name: etcd-4
     peer_urls: ["https://10.0.0.14:2380"]
     replaces: 8e9e05c52164694d
 
-- name: Etcd-3 is gone
+- name: Remove etcd-3
   memberflow.etcd.member:
     cluster: prod
     name: etcd-3
@@ -73,17 +72,17 @@ EXAMPLES = """
 
 RETURN = """
 outcome:
-  description: How the change ended, as in the JSON of memberflow.
-  returned: not in check mode
+  description: Outcome of the change, as in the C(outcome) field of the CLI's JSON output.
+  returned: success, except in check mode
   type: str
   sample: promoted
-handover:
-  description: The ETCD_* values with which the new member has to start.
-  returned: with C(until=added), when the member waits for its start
+member_env:
+  description: The C(ETCD_*) environment variables for the new member's first start.
+  returned: when C(until=added) and the new member is waiting to be started
   type: dict
 """
 
-ARGUMENTS = {
+ARGUMENT_SPEC = {
     "cluster": {"type": "str", "required": True},
     "name": {"type": "str", "required": True},
     "state": {"type": "str", "choices": ["present", "absent"], "default": "present"},
@@ -94,61 +93,78 @@ ARGUMENTS = {
 }
 
 
-# What the command line advises, and the option that does it here.
-REPLACE = re.compile(r"`memberflow replace \S+ (\S+) [^`]*`")
-REPLACES = r"the option `replaces: \1` (in the role `member_replaces`)"
+def replace_hint(old_member: str) -> str:
+    """Return this module's equivalent of a hint to run `memberflow replace`."""
+    return f"set the option `replaces: {old_member}` (`member_replaces` in the role)"
 
 
-def fail(module: AnsibleModule, message: str, **more: Any) -> NoReturn:
-    """Ends the task. The message names the options of this module, and not those of the command line."""
-    module.fail_json(msg=REPLACE.sub(REPLACES, message), **more)
+def format_reason(message: str, hint: str | None) -> str:
+    """Return the message, followed by the hint if there is one."""
+    return f"{message} ({hint})" if hint else message
 
 
-def ask(module: AnsibleModule, *arguments: str) -> dict[str, Any]:
-    """The JSON answer of a command, with its warnings. Ends the task with the command's reason when it fails."""
-    code, out, err = module.run_command(["memberflow", *arguments, "--json"])
+def report_warnings(module: AnsibleModule, output: dict[str, Any]) -> None:
+    """Report the warnings in a command's JSON output as Ansible warnings."""
+    for warning in output.get("warnings", []):
+        # The outcome of a change lists strings, whereas `status` lists {code, message, hint} objects.
+        module.warn(warning if isinstance(warning, str) else format_reason(warning["message"], warning["hint"]))
+    for check in output.get("checks", []):
+        if check["verdict"] == "warn":
+            module.warn(format_reason(check["reason"], check["hint"]))
+
+
+def fail_from_output(module: AnsibleModule, exit_code: int, output: dict[str, Any], stderr: str) -> NoReturn:
+    """Fail the task with the reason and hint from the JSON output of an unsuccessful command."""
+    refusal = next((check for check in output.get("checks", []) if check["verdict"] == "refuse"), {})
+    reason = output.get("error") or output.get("reason") or refusal.get("reason") or stderr
+    message = format_reason(reason, output.get("hint") or refusal.get("hint"))
+    failure = output.get("failure") or refusal.get("failure")
+    if failure == "TooFewVoters" and module.params["state"] == "absent":
+        old_member = output.get("member_id") or module.params["name"]
+        message += f". To replace the member instead, add a new one and {replace_hint(old_member)}"
+    module.fail_json(msg=message, rc=exit_code, output=output)
+
+
+def run_memberflow(module: AnsibleModule, *args: str) -> dict[str, Any]:
+    """Run a memberflow command, report its warnings and return its JSON output. Fail the task if the command fails."""
+    exit_code, stdout, stderr = module.run_command(["memberflow", *args, "--json"])
     try:
-        answer = json.loads(out)
+        output = json.loads(stdout)
     except ValueError:
-        module.fail_json(msg=err or out or f"exit {code}", rc=code)
-    checks = answer.get("checks", [])
-    for warning in [*answer.get("warnings", []), *(c["reason"] for c in checks if c["verdict"] == "warn")]:
-        module.warn(warning)
-    if code != 0:
-        refusal = next((check for check in checks if check["verdict"] == "refuse"), {})
-        reason = answer.get("error") or answer.get("reason") or refusal.get("reason") or err
-        hint = answer.get("hint") or refusal.get("hint")
-        fail(module, f"{reason} ({hint})" if hint else reason, rc=code, answer=answer)
-    return answer
+        module.fail_json(msg=stderr or stdout or f"memberflow exited with code {exit_code}", rc=exit_code)
+    report_warnings(module, output)
+    if exit_code != 0:
+        fail_from_output(module, exit_code, output, stderr)
+    return output
 
 
-def change(params: dict[str, Any], before: list[dict[str, Any]]) -> list[str]:
-    """The words of the command line for the change that is asked for."""
+def build_change_args(params: dict[str, Any], members: list[dict[str, Any]]) -> list[str]:
+    """Return the CLI arguments for the requested change, given the current members."""
     cluster, name = params["cluster"], params["name"]
     if params["state"] == "absent":
         return ["remove", cluster, name, "--ignore-missing"]
-    urls = [word for url in params["peer_urls"] for word in ("--peer-url", url)]
+    url_args = [arg for url in params["peer_urls"] for arg in ("--peer-url", url)]
     if not params["replaces"]:
-        return ["join", cluster, name, *urls]
-    # Temporal forgets after a while that the old member has left.
-    votes = any(member["name"] == name and not member["is_learner"] for member in before)
-    return ["replace", cluster, params["replaces"], name, *urls, *(["--ignore-missing"] if votes else [])]
+        return ["join", cluster, name, *url_args]
+    # Stay idempotent after Temporal's retention period, when there is no longer a record of the old member's removal.
+    is_voter = any(member["name"] == name and not member["is_learner"] for member in members)
+    return ["replace", cluster, params["replaces"], name, *url_args, *(["--ignore-missing"] if is_voter else [])]
 
 
-def expected(params: dict[str, Any], before: list[dict[str, Any]]) -> list[dict[str, Any]]:
-    """The members as they are to be."""
+def expected_members(params: dict[str, Any], members: list[dict[str, Any]]) -> list[dict[str, Any]]:
+    """Return the member list as it will be after the requested change."""
     name, urls = params["name"], params["peer_urls"]
-    leaving = name if params["state"] == "absent" else params["replaces"]
-    after = [member for member in before if leaving not in (member["name"], member["id"])]
+    old_member = name if params["state"] == "absent" else params["replaces"]
+    remaining = [member for member in members if old_member not in (member["name"], member["id"])]
     if params["state"] == "absent":
-        return after
-    new = {"name": name, "id": "(new)", "peer_urls": urls}
-    own = next((member for member in after if set(member["peer_urls"]) & set(urls)), new)
-    return [*(member for member in after if member is not own), {**own, "is_learner": False}]
+        return remaining
+    placeholder = {"name": name, "id": "(new)", "peer_urls": urls}
+    new_member = next((member for member in remaining if set(member["peer_urls"]) & set(urls)), placeholder)
+    return [*(member for member in remaining if member is not new_member), {**new_member, "is_learner": False}]
 
 
-def as_text(members: list[dict[str, Any]]) -> str:
-    """A line for each member."""
+def format_members(members: list[dict[str, Any]]) -> str:
+    """Format the members for diff mode, sorted and one per line."""
     return "".join(
         sorted(
             f"{member['name']} {member['id']} {'learner' if member['is_learner'] else 'voter'}"
@@ -159,25 +175,31 @@ def as_text(members: list[dict[str, Any]]) -> str:
 
 
 def main() -> None:
-    """Runs the module."""
-    module = AnsibleModule(ARGUMENTS, supports_check_mode=True, required_if=[("state", "present", ["peer_urls"])])
+    """Run the module."""
+    module = AnsibleModule(ARGUMENT_SPEC, supports_check_mode=True, required_if=[("state", "present", ["peer_urls"])])
     params = module.params
-    before = ask(module, "status", params["cluster"])["status"]["members"]
-    diff = {"before": as_text(before), "after": as_text(expected(params, before))}
-    words = change(params, before)
+    members = run_memberflow(module, "status", params["cluster"])["status"]["members"]
+    diff = {"before": format_members(members), "after": format_members(expected_members(params, members))}
+    change_args = build_change_args(params, members)
     if module.check_mode:
-        ask(module, *words, "--dry-run")
+        run_memberflow(module, *change_args, "--dry-run")
         module.exit_json(changed=diff["before"] != diff["after"], diff=diff)
-    until = ["--until", "added"] if params["state"] == "present" and params["until"] == "added" else []
-    answer = ask(module, *words, *until, "--timeout", params["timeout"])
-    if answer["outcome"] == "already-voter" and not answer["verified"]:
-        fail(module, "; ".join(answer["warnings"]), answer=answer)
-    more = {}
-    if answer["outcome"] == "added":
-        operation = answer["workflow_id"].split(":")[2]  # a join attaches to a replacement that runs
-        more["member_env"] = ask(module, "env", params["cluster"], params["name"], "--operation", operation)
-    changed = answer["outcome"] not in ("already-voter", "already-removed")
-    module.exit_json(changed=changed, outcome=answer["outcome"], diff=diff, **more)
+    until_args = ["--until", "added"] if params["state"] == "present" and params["until"] == "added" else []
+    output = run_memberflow(module, *change_args, *until_args, "--timeout", params["timeout"])
+    if output["outcome"] == "already-voter" and not output["verified"]:
+        message = (
+            f"{params['name']} is already a voter, but could not be verified as healthy. If its data directory is "
+            f"intact, start etcd with it. If the data is lost, {replace_hint(output['member_id'])}"
+        )
+        module.fail_json(msg=message, output=output)
+    extra_results = {}
+    if output["outcome"] == "added":
+        # A join may have attached to a running replacement, so take the operation from the workflow ID.
+        operation = output["workflow_id"].split(":")[2]
+        env_args = ["env", params["cluster"], params["name"], "--operation", operation]
+        extra_results["member_env"] = run_memberflow(module, *env_args)
+    changed = output["outcome"] not in ("already-voter", "already-removed")
+    module.exit_json(changed=changed, outcome=output["outcome"], diff=diff, **extra_results)
 
 
 if __name__ == "__main__":

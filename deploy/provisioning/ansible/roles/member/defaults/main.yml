@@ -1,12 +1,13 @@
-# The member's name. `member_cluster` and `member_peer_urls` have no default.
+# Name of the member. `member_cluster` and `member_peer_urls` have no default and must be set.
 member_name: "{{ inventory_hostname }}"
-# present: it votes in the cluster. absent: it is gone from it.
+# `present` makes the host a voter in the cluster; `absent` removes it.
 member_state: present
-# The hex ID of the member whose place it takes. That one leaves in the same change.
+# Hex ID of the old member that this host replaces. The old member is removed in the same change.
 member_replaces: "{{ omit }}"
-# The values of its first start. The unit of etcd reads them: EnvironmentFile=/etc/etcd/join.env. It
-# needs TimeoutStartSec=infinity: after 90 s, systemd kills a new member in the middle of a large snapshot.
+# Where to write the member env, the ETCD_* variables for the member's first start. The etcd unit must load this file
+# (EnvironmentFile=/etc/etcd/join.env). It must also set TimeoutStartSec=infinity, or systemd kills the new member after
+# 90s, possibly in the middle of a large snapshot transfer.
 member_env_file: /etc/etcd/join.env
 member_service: etcd.service
-# The host that runs `memberflow`, with TEMPORAL_ADDRESS in its environment.
+# Host on which `memberflow` runs. TEMPORAL_ADDRESS must be set in its environment.
 member_runner: localhost

@@ -1,19 +1,19 @@
-# Before the cluster is changed: a machine that can't be changed would leave a learner behind.
-- name: The folder for the member's values is looked for
+# Check the host before changing the cluster. If writing the member env failed later, a learner would be left behind.
+- name: Check the directory for the member env file
   ansible.builtin.stat:
     path: "{{ member_env_file | dirname }}"
   become: true
-  register: member_folder
+  register: member_env_dir
   when: member_state == "present"
 
-- name: The machine has that folder
+- name: Assert that the directory exists
   ansible.builtin.assert:
-    that: member_folder.stat.exists
-    fail_msg: "{{ inventory_hostname }} has no folder {{ member_env_file | dirname }}: install etcd first, or set member_env_file"
+    that: member_env_dir.stat.exists
+    fail_msg: "Directory {{ member_env_file | dirname }} does not exist on {{ inventory_hostname }}. Install etcd first, or set member_env_file."
     quiet: true
   when: member_state == "present"
 
-- name: The member is added, or leaves
+- name: Add or remove the member
   memberflow.etcd.member:
     cluster: "{{ member_cluster }}"
     name: "{{ member_name }}"
@@ -23,30 +23,30 @@
     until: added
   delegate_to: "{{ member_runner }}"
   become: false
-  register: member_added
+  register: member_change
 
-- name: Its values are on its machine
+- name: Write the member env file
   ansible.builtin.copy:
     dest: "{{ member_env_file }}"
     mode: "0644"
     content: |
-      {% for key, value in member_added.handover | dictsort %}
+      {% for key, value in member_change.member_env | dictsort %}
       {{ key }}={{ value | quote }}
       {% endfor %}
   become: true
-  register: member_values
-  when: member_added.handover is defined
+  register: member_env_written
+  when: member_change.member_env is defined
 
-- name: Etcd runs with them
+- name: Start etcd
   ansible.builtin.systemd_service:
     name: "{{ member_service }}"
     enabled: true
-    state: "{{ member_values is changed | ternary('restarted', 'started') }}"
+    state: "{{ member_env_written is changed | ternary('restarted', 'started') }}"
     daemon_reload: true
   become: true
-  when: member_added.handover is defined
+  when: member_change.member_env is defined
 
-- name: The member votes
+- name: Wait for the member to be promoted
   memberflow.etcd.member:
     cluster: "{{ member_cluster }}"
     name: "{{ member_name }}"
@@ -54,4 +54,4 @@
     replaces: "{{ member_replaces }}"
   delegate_to: "{{ member_runner }}"
   become: false
-  when: member_added.handover is defined
+  when: member_change.member_env is defined

@@ -1,0 +1,118 @@
+"""Builders for the cluster statuses and requests that unit tests evaluate."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from memberflow.membership.checks import refusal
+from memberflow.membership.join_rules import evaluate_add
+from memberflow.membership.model import ClusterStatus, Member, MemberStatus, RaftProgress
+from memberflow.membership.policy import Policy
+from memberflow.membership.preflight import check_old_member, check_remove, check_replace
+from memberflow.membership.removal_rules import evaluate_move_leader, evaluate_removal, evaluate_removal_verified
+from memberflow.membership.verdicts import StepContext, Verdict
+from memberflow.messages.requests import ReplaceRequest
+
+CLUSTER_ID = "c0ffee"
+EVALUATORS = {
+    "add": evaluate_add,
+    "remove": evaluate_removal,
+    "move": evaluate_move_leader,
+    "gone": evaluate_removal_verified,
+}
+NEW_ID = "9"
+NEW_URL = "http://10.0.0.9:2380"
+
+
+def evaluate(step: str, status: ClusterStatus, step_context: StepContext) -> Verdict:
+    return EVALUATORS[step](status, step_context)
+
+
+def voter(number: int) -> Member:
+    return Member(
+        str(number), f"etcd-{number}", (f"http://10.0.0.{number}:2380",), (f"http://10.0.0.{number}:2379",), False
+    )
+
+
+def learner(name: str = "etcd-9", member_id: str = NEW_ID, url: str = NEW_URL) -> Member:
+    return Member(member_id, name, (url,), (f"http://10.0.0.{member_id}:2379",) if name else (), True)
+
+
+def member_status(
+    member_id: str, *, leader: str = "1", index: int = 1000, is_learner: bool = False, version: str = "3.7.1", alarms=()
+) -> MemberStatus:
+    return MemberStatus(member_id, version, leader, 2, index, index, 1, 1, 0, is_learner, tuple(alarms))
+
+
+def cluster(voters: int = 3, *extra: Member, down=(), leader: str = "1", **changes) -> ClusterStatus:
+    """Return a status with `voters` voters plus the `extra` members, all healthy except for the IDs in `down`."""
+    members = (*(voter(n) for n in range(1, voters + 1)), *extra)
+    statuses = {
+        m.id: member_status(m.id, leader=leader, is_learner=m.is_learner)
+        for m in members
+        if m.id not in down and m.name
+    }
+    defaults = {
+        "cluster_id": CLUSTER_ID,
+        "leader": leader,
+        "term": 2,
+        "members": members,
+        "statuses": statuses,
+        "unresponsive": {m.id: "DeadlineExceeded" for m in members if m.id not in statuses},
+        "readers": tuple(m.id for m in members if m.id in statuses and not m.is_learner),
+        "progress": {
+            m.id: RaftProgress(1000, "StateProbe" if m.id in down and not m.is_learner else "StateReplicate")
+            for m in members
+            if m.name
+        },
+    }
+    return ClusterStatus(**{**defaults, **changes})
+
+
+def context(
+    member_id: str = "", policy: Policy | None = None, name: str = "etcd-9", url: str = NEW_URL, **extra
+) -> StepContext:
+    return StepContext("prod", CLUSTER_ID, name, policy or Policy(), (url,), member_id, **extra)
+
+
+LOOSE = Policy(min_voters=1)
+
+
+def replace_request(old: str = "etcd-3", name: str = "etcd-9", url: str = NEW_URL, **extra) -> ReplaceRequest:
+    """Return a replace request."""
+    return ReplaceRequest(cluster="prod", old=old, name=name, peer_urls=(url,), **extra)
+
+
+def old_member_checks(status, wanted, removed="", *, ignore_missing=False):
+    """Return the checks of the old member, and that member. `wanted` is a name or ID, or an already pinned member."""
+    if isinstance(wanted, Member):
+        return (), status.member(wanted.id)
+    extra = {"again": "memberflow remove prod {}", "ignore_missing": ignore_missing}
+    check, member = check_old_member("prod", status, wanted, removed, "today", **extra)
+    return (check,), member
+
+
+def removal_checks(status, step_context, wanted, *, force=False, removed=""):
+    """Return the preflight checks of a removal."""
+    checks, member = old_member_checks(status, wanted, removed)
+    return checks if refusal(checks) else (*checks, *check_remove(status, replace(step_context, force=force), member))
+
+
+def replace_checks(status, request=None, policy=LOOSE, wanted=None, removed="", **extra):
+    """Return the preflight checks of a replacement."""
+    request = request or replace_request()
+    extra = {"force": request.force, **extra}
+    step_context = context(policy=policy, name=request.name, url=request.peer_urls[0], **extra)
+    checks, old = old_member_checks(status, wanted or request.old, removed, ignore_missing=request.ignore_missing)
+    return checks if refusal(checks) else (*checks, *check_replace(status, step_context, old, request))
+
+
+def verdicts(checks):
+    """Return the verdicts of the checks."""
+    return [check.verdict for check in checks]
+
+
+def verdict_named(name: str, checks):
+    """Return the verdict of the only check with this name."""
+    [verdict] = [check.verdict for check in checks if check.name == name]
+    return verdict

@@ -1,0 +1,78 @@
+"""How a change runs to its end, and how it rolls back when it is interrupted."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager, suppress
+
+from temporalio import workflow
+
+from memberflow.membership.failures import Failure
+from memberflow.membership.policy import Policy
+from memberflow.membership.reason import Reason
+from memberflow.membership.steps import PROMOTE
+from memberflow.messages.outcomes import Outcome, OutcomeKind
+from memberflow.messages.requests import ChangeRequest
+from memberflow.messages.views import Stage
+from workflows.change import Change
+from workflows.deadline import deadline
+from workflows.outcome import build_outcome, failure_outcome, interruption_reason
+from workflows.reset import detect_leftovers_after_reset, drain_requests_after_reset
+from workflows.run_activity import Abort, raise_if_cancelled, uninterruptible
+
+#: Undoes the work of an interrupted block. Returns True if that is too late, because the block has taken effect.
+Rollback = Callable[[Change, Reason], Awaitable[bool]]
+
+
+async def run_change(
+    change: Change, request: ChangeRequest, stages: tuple[Stage, ...], steps: Callable[[Change], Awaitable[OutcomeKind]]
+) -> Outcome:
+    """Run `steps`, and end the workflow with their outcome. `stages` lists the stages that Temporal's UI shows."""
+    change.request, change.cluster, change.member = request, request.cluster, request.subject
+    change.update_view(what=request.summary, operation=request.operation, stages=("preflight", "lock", *stages))
+    try:
+        outcome = build_outcome(change, await steps(change))
+    except (Abort, TimeoutError, asyncio.CancelledError) as error:
+        reason = interruption_reason(change, error)
+        await detect_leftovers_after_reset(change)
+        outcome = failure_outcome(change, reason)
+    return change.finish(outcome)
+
+
+@asynccontextmanager
+async def rollback_on_failure(change: Change, rollback: Rollback) -> AsyncIterator[None]:
+    """
+    Run `rollback` and raise Abort if the block fails, is cancelled, or exceeds `change_timeout`.
+
+    If the rollback finds that the block has already taken effect, the change continues after the block instead.
+    """
+    raise_if_cancelled()
+    try:
+        async with deadline(change.config.change_timeout, "Deadline (change_timeout)") as change.deadline:
+            yield
+    except (Abort, TimeoutError, asyncio.CancelledError) as error:
+        change.deadline, reason = None, interruption_reason(change, error)
+        if not await uninterruptible(_roll_back(change, rollback, reason)):
+            raise Abort(reason) from None
+
+
+async def _roll_back(change: Change, rollback: Rollback, reason: Reason) -> bool:
+    """Run `rollback`, and return True if it was too late. Every wait in here is bounded by `end_timeout`."""
+    timeout = Policy.end_timeout.total_seconds()
+    expires_at = workflow.time() + timeout
+    with suppress(Abort):
+        await drain_requests_after_reset(change)
+    await change.in_doubt.wait_until_resolved(timeout)
+    if PROMOTE.name in change.in_doubt.requests:  # the learner may still become a voter, so it must not be removed
+        return False
+    try:
+        async with deadline(timeout, "Deadline for the rollback"):
+            if await rollback(change, reason):
+                return True
+    except TimeoutError:
+        change.rollback_failure = Reason(f"it timed out ({change.view.waiting_for})", code=Failure.IN_DOUBT)
+    except Abort as abort:
+        change.rollback_failure = abort.reason
+    await change.in_doubt.wait_until_resolved(max(0.0, expires_at - workflow.time()))
+    return False

@@ -1,0 +1,112 @@
+"""Builds the outcome of a change, including the explanation of a failure."""
+
+from __future__ import annotations
+
+import asyncio
+from dataclasses import replace
+
+from temporalio import workflow
+
+from memberflow.membership.duration import format_duration
+from memberflow.membership.failure_tolerance import failure_tolerance
+from memberflow.membership.failures import TIMEOUTS, Failure
+from memberflow.membership.policy import Policy
+from memberflow.membership.reason import Reason
+from memberflow.messages.outcomes import Outcome, OutcomeKind, failure_fields, warning_fields
+from workflows.arguments import cancellation_message
+from workflows.change import Change
+from workflows.run_activity import Abort
+
+
+def build_outcome(change: Change, kind: OutcomeKind, reason: Reason | None = None) -> Outcome:
+    """Build an outcome from the change's view and its last status check. `reason` is None for a success."""
+    info, view = workflow.info(), change.view
+    check = change.last_check if change.cluster_id else None
+    verifications = [v for v in (change.new_member.verified, change.old_member.verified) if v is not None]
+    return Outcome(
+        cluster=change.cluster,
+        member=change.member,
+        member_id=view.member_id or None,
+        old_member=_old_member_name(change) or None,
+        outcome=kind,
+        voters=view.voters,
+        voter_urls=change.voter_urls,
+        failure_tolerance=failure_tolerance(check.status) if check else None,
+        attempts=view.attempts,
+        seconds=change.durations(),
+        cluster_id=change.cluster_id or None,
+        workflow_id=info.workflow_id,
+        run_id=info.run_id,
+        verified=all(verifications) if verifications else None,
+        leaving={change.request.leaving: change.old_member.id} if change.old_member.id else {},
+        in_doubt=(change.in_doubt.describe(),) if reason and change.in_doubt.requests else (),
+        **failure_fields(reason),
+        **warning_fields((*view.warnings, *(check.warnings if check else ()))),
+    )
+
+
+def interruption_reason(change: Change, error: BaseException) -> Reason:
+    """Return the reason behind an Abort, a CancelledError or a TimeoutError."""
+    if isinstance(error, Abort):
+        return error.reason
+    if isinstance(error, asyncio.CancelledError):
+        return Reason(cancellation_message(), code=Failure.CANCELLED)
+    last_wait = f" ({change.view.waiting_for})" if change.view.waiting_for else ""
+    hint = f"check `memberflow status {change.cluster}`, fix the cause of the wait, and run the same command again"
+    return Reason(f"the change exceeded change_timeout{last_wait}", hint, Failure.CHANGE_TIMEOUT)
+
+
+def failure_outcome(change: Change, reason: Reason) -> Outcome:
+    """Build the outcome of a change that did not succeed, saying what it leaves behind in the cluster."""
+    partial = _describe_partial_replacement(change)
+    if partial:
+        hint = "; ".join(filter(None, (reason.hint, _partial_replacement_hint(change, reason))))
+        reason = Reason(f"{partial}: {reason.message}", hint, reason.code)
+    if failure := change.rollback_failure:
+        reason = replace(failure, message=f"{reason.message}; the rollback failed: {failure.message}")
+    if change.in_doubt.requests:
+        reason = _in_doubt_reason(change, reason)
+
+    # `cancelled` and `rolled-back` guarantee that nothing of the change remains in the cluster.
+    is_clean = not (partial or change.rollback_failure or change.in_doubt.requests)
+    if is_clean and reason.code == Failure.CANCELLED:
+        return build_outcome(change, "cancelled", reason)
+    if is_clean and change.rolled_back:
+        return build_outcome(change, "rolled-back", reason)
+    is_refusal = not (change.view.attempts or change.rollback_failure or reason.code in TIMEOUTS)
+    return build_outcome(change, "refused" if is_refusal else "failed", reason)
+
+
+def _old_member_name(change: Change) -> str:
+    return change.view.old_member or change.request.leaving
+
+
+def _describe_partial_replacement(change: Change) -> str | None:
+    """Describe a replacement of which exactly one half is complete. Return None for any other change."""
+    was_reset = change.rollback_failure and change.rollback_failure.code == Failure.WAS_RESET  # says it already
+    if change.request.operation != "replace" or was_reset or change.old_member.is_removed == change.new_member.is_voter:
+        return None
+    if change.old_member.is_removed:
+        return f"{_old_member_name(change)} was removed, but {change.member} has not joined"
+    return f"{change.member} has joined, but {_old_member_name(change)} was not removed"
+
+
+def _partial_replacement_hint(change: Change, reason: Reason) -> str:
+    # After a cancellation, "the same command" would be `memberflow cancel`.
+    if reason.code != Failure.CANCELLED:
+        return "run the same command again to resume"
+    if change.old_member.is_removed:
+        return f"add the missing voter with `memberflow join {change.cluster} {change.member} --peer-url URL`"
+    return f"to remove {_old_member_name(change)}, request the same replacement again"
+
+
+def _in_doubt_reason(change: Change, original: Reason) -> Reason:
+    message = (
+        f"{change.in_doubt.describe()}. Gave up waiting after {format_duration(Policy.end_timeout)}. "
+        f"The change was stopping because: {original.message}"
+    )
+    hint = (
+        f"unfreeze, restart or remove that member, then check `memberflow status {change.cluster}`. If a learner "
+        "appears late, running the same join again continues with it"
+    )
+    return Reason(message, hint, Failure.IN_DOUBT)
