@@ -17,9 +17,9 @@ from activities.status_checks import is_fatal_at_first_check
 from activities.temporal_client import TemporalClient
 from memberflow.client.changes import pending_removal, read_lock
 from memberflow.membership.allow import Allow, check_allowed
-from memberflow.membership.checks import Check, check_cluster, check_endpoints_after_apply, refusal
+from memberflow.membership.checks import Check, check_cluster, check_endpoints_after_apply, first_refusal
 from memberflow.membership.codes import Code
-from memberflow.membership.desired_state import ChangePlan, compare
+from memberflow.membership.desired_state import ChangePlan, plan_changes
 from memberflow.membership.errors import MemberflowError
 from memberflow.membership.etcd import Etcd
 from memberflow.membership.etcd_errors import Kind, has_kind
@@ -61,7 +61,7 @@ class ApplyActivities:
             for member in request.members
         ]
         policy = self._clusters.policy(cluster)
-        plan = compare(status, members, policy, prune=request.prune)
+        plan = plan_changes(status, members, policy, prune=request.prune)
         wait = wait_if_unstable(status) if plan.steps else self._wait_if_removal_pending(cluster, status, members)
         plan_checks: tuple[Check, ...] = ()
         if plan.steps and not compare_input.cluster_id:
@@ -119,7 +119,7 @@ def check_plan(status: ClusterStatus, plan: ChangePlan, request: ApplyRequest, p
         context = StepContext(
             request.cluster, status.cluster_id, change.subject, policy, change.requested_change.peer_urls
         )
-        if refused := refusal(check_operation(status, context, change, old_member)):
+        if refused := first_refusal(check_operation(status, context, change, old_member)):
             return (Check(_CHECK_NAME, replace(refused, message=f"{step.what}: {refused.message}")),)
         already_added = status.with_peer_urls(context.peer_urls)
         status = status.without(step.old)
@@ -153,7 +153,7 @@ def _check_new_members_are_distinct(
         yield Check(_CHECK_NAME, Refuse(message, hint, Failure.PEER_URL_CONFLICT))
     current_urls = ", ".join(f"{member.label} at {', '.join(member.peer_urls)}" for member in old_members)
     for desired in new_members:
-        if allow.fits(desired.peer_urls) and (listener := _describe_listener(etcd, desired)):
+        if allow.allows_peer_urls(desired.peer_urls) and (listener := _describe_listener(etcd, desired)):
             message = (
                 f"{desired.name} would be new, but {listener} is already listening at {', '.join(desired.peer_urls)}"
             )
@@ -166,7 +166,7 @@ def _describe_listener(etcd: Etcd, member: DesiredMember) -> str | None:
     try:
         return f"a member of cluster {etcd.peer_cluster_id(member.peer_urls)}"
     except MemberflowError as error:
-        return "a server that requires a client certificate" if has_kind(error, Kind.Guarded) else None
+        return "a server that requires a client certificate" if has_kind(error, Kind.ClientCertRequired) else None
 
 
 def _check_plan_allowed(request: ApplyRequest, plan: ChangePlan, allow: Allow) -> Iterable[Check]:

@@ -24,8 +24,8 @@ from temporalio.worker import ActivityInboundInterceptor, ExecuteActivityInput, 
 
 from activities.clusters_file import Clusters
 from activities.temporal_client import TemporalClient
-from memberflow.client.runs import start_of
-from memberflow.membership.allow import HINT, RequestedChange
+from memberflow.client.runs import read_start_event
+from memberflow.membership.allow import NOT_ALLOWED_HINT, RequestedChange
 from memberflow.membership.errors import MemberflowError
 from memberflow.membership.model import ClusterStatus
 from memberflow.membership.names import MAX_PEER_URLS, check_name, check_peer_url
@@ -41,7 +41,7 @@ _APPLY_WORKFLOWS = frozenset({APPLY_TYPE})
 _READ_ONLY_WORKFLOWS = frozenset({"PlanChange", "PlanApply", "InspectCluster", "ListClusters"})
 
 #: For each activity type, the workflow types that may schedule it.
-CALLERS: Mapping[str, frozenset[str]] = {
+ALLOWED_CALLERS: Mapping[str, frozenset[str]] = {
     **{step.activity: frozenset(WORKFLOW_TYPES[operation] for operation in step.operations) for step in STEPS.values()},
     **dict.fromkeys(("check_status", "wait_for_lock"), _CHANGE_WORKFLOWS),
     **dict.fromkeys(
@@ -69,7 +69,7 @@ class UntrustedCaller(MemberflowError):
 class NotAllowed(MemberflowError):
     """The worker's clusters file does not allow the change."""
 
-    hint = HINT
+    hint = NOT_ALLOWED_HINT
 
 
 class NameReused(MemberflowError):
@@ -91,8 +91,8 @@ class CallerAuthorization(Interceptor):
 class _CallerAuthorization(ActivityInboundInterceptor):
     async def execute_activity(self, input: ExecuteActivityInput) -> Any:
         info, argument = activity.info(), input.args[0] if input.args else None
-        is_builtin = info.activity_type in CALLERS
-        if is_builtin and (reason := refusal_reason(info, cluster_of(info.activity_type, argument))):
+        is_builtin = info.activity_type in ALLOWED_CALLERS
+        if is_builtin and (reason := caller_refusal_reason(info, cluster_of(info.activity_type, argument))):
             raise ApplicationError(reason, UntrustedCaller.hint, type=UntrustedCaller.__name__, non_retryable=True)
         return await self.next.execute_activity(input)
 
@@ -103,14 +103,14 @@ def cluster_of(activity_type: str, argument: Any) -> str | None:
     return cluster if isinstance(cluster, str) else None
 
 
-def refusal_reason(info: activity.Info, cluster: str | None) -> str:
+def caller_refusal_reason(info: activity.Info, cluster: str | None) -> str:
     """
     Return why the activity must not run, or an empty string if its caller is authorized.
 
     `cluster` is None for an activity that does not refer to a cluster.
     """
     workflow_type = info.workflow_type or ""
-    if workflow_type not in CALLERS[info.activity_type]:
+    if workflow_type not in ALLOWED_CALLERS[info.activity_type]:
         caller = f"by {workflow_type}" if workflow_type else "outside a workflow"
         return f"{info.activity_type} must not be run {caller}"
     workflow_id = info.workflow_id or ""
@@ -178,7 +178,7 @@ class Authorizer:
         return context if operation == "replace" else replace(context, is_replacement_pending=False, successor=None)
 
     def _require_allowed(self, cluster: str, change: RequestedChange) -> None:
-        if refused := self._clusters.allow(cluster).objection(change):
+        if refused := self._clusters.allow(cluster).refusal_for(change):
             raise NotAllowed(refused.message)
 
 
@@ -186,7 +186,7 @@ async def _fetch_request(client: Client) -> ChangeRequest:
     """Fetch the request that this activity's workflow was started with."""
     info = activity.info()
     _, operation, _ = parse_change_id(info.workflow_id or "")
-    started = await start_of(client.get_workflow_handle(info.workflow_id or "", run_id=info.workflow_run_id))
+    started = await read_start_event(client.get_workflow_handle(info.workflow_id or "", run_id=info.workflow_run_id))
     [request] = await client.data_converter.decode(started.input.payloads)
     return REQUESTS[operation].model_validate(request)
 

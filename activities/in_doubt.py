@@ -34,7 +34,7 @@ class InDoubtActivities:
         Then commit one more Raft entry as a barrier, and return an empty tuple. If the input's timeout expires first,
         return the members that may still hold a request. The heartbeat names the unresponsive ones.
         """
-        pending = {recipient.id: recipient for recipient in wait_input.holders}
+        pending = {recipient.id: recipient for recipient in wait_input.recipients}
         responsive_since: dict[str, float] = {}
         previously_waited, started = _seconds_since_first_attempt(), self._clock()
         progress = SyncProgress("checking the members that may hold an in-doubt request", code=Code.REQUEST_IN_DOUBT)
@@ -44,7 +44,7 @@ class InDoubtActivities:
             check_failure = ""
             try:
                 with heartbeating(progress):
-                    etcd = self._clusters.connect(wait_input.cluster).expecting(
+                    etcd = self._clusters.connect(wait_input.cluster).pinned_to(
                         wait_input.cluster_id, wait_input.voter_urls
                     )
                     status, now = etcd.check_status(wait_input.avoid), self._clock()
@@ -63,7 +63,7 @@ class InDoubtActivities:
             unresponsive = tuple(recipient for recipient in pending.values() if recipient.id not in responsive_since)
             if waited >= wait_input.timeout:
                 # If no member is pending, all of them have drained but the barrier entry could not be committed.
-                return unresponsive or tuple(pending.values()) or wait_input.holders
+                return unresponsive or tuple(pending.values()) or wait_input.recipients
             names = ", ".join(recipient.label for recipient in unresponsive)
             cause = f"no response from {names}" if unresponsive else "the voters have only just responded"
             progress = SyncProgress(

@@ -19,7 +19,7 @@ from temporalio.service import RPCError
 
 from activities.failures import reschedule_on_shutdown
 from activities.temporal_client import TemporalClient
-from memberflow.client.runs import Run, find, holds_lock, lock_holder
+from memberflow.client.runs import Run, find_run, holds_lock, lock_holder
 from memberflow.membership.codes import Code
 from memberflow.membership.model import SyncProgress
 from memberflow.messages.ids import describe_change, lock_id
@@ -93,7 +93,7 @@ class LockActivities:
 
     async def _poll_lock(self, queue: _LockQueue) -> Run | None:
         """Return the latest run of the cluster lock, or None if there is none, and update the queue's heartbeat."""
-        lock = await find(self._client, lock_id(queue.cluster))
+        lock = await find_run(self._client, lock_id(queue.cluster))
         queue.progress = _describe_wait(lock) if lock and lock.is_open else _QUEUED
         return lock
 
@@ -127,7 +127,7 @@ class LockActivities:
 
     async def _poll_for_close(self, run: Run) -> None:
         """Long-poll until the run closes or the next heartbeat is due."""
-        if run.unpause:  # the SDK would busy-poll a paused run
+        if run.unpause_hint:  # the SDK would busy-poll a paused run
             await asyncio.sleep(1)
             return
         events = self._client.get_workflow_handle(run.workflow_id, run_id=run.run_id).fetch_history_events(
@@ -144,9 +144,9 @@ class LockActivities:
         This is False for a run that was reset: one of its mutations may be in flight, whatever the new run has done.
         """
         info = activity.info()
-        lock = await find(self._client, info.workflow_id or "", info.workflow_run_id)
+        lock = await find_run(self._client, info.workflow_id or "", info.workflow_run_id)
         parent = lock.info.parent_execution if lock else None
-        holder = await find(self._client, parent.workflow_id, parent.run_id) if parent else None
+        holder = await find_run(self._client, parent.workflow_id, parent.run_id) if parent else None
         return holder is not None and holder.status in ("completed", "failed", "canceled")
 
     @activity.defn
@@ -156,15 +156,15 @@ class LockActivities:
             f"waiting for {describe_change(workflow_id)} to finish", code=Code.AWAITING_OTHER_CHANGE
         )
         async with reschedule_on_shutdown():
-            while (run := await find(self._client, workflow_id)) and run.is_open:
+            while (run := await find_run(self._client, workflow_id)) and run.is_open:
                 activity.heartbeat(progress)
                 await self._poll_for_close(run)
 
 
 def _describe_wait(lock: Run) -> SyncProgress:
     """Return the heartbeat of a change that is waiting for this open lock."""
-    if lock.unpause:
-        return SyncProgress(f"the cluster lock is paused in Temporal; {lock.unpause}", code=Code.PAUSED)
+    if lock.unpause_hint:
+        return SyncProgress(f"the cluster lock is paused in Temporal; {lock.unpause_hint}", code=Code.PAUSED)
     if lock.cancel_requested:
         return _IN_GRACE_PERIOD
     return SyncProgress(f"queued behind {describe_change(lock.info.parent_execution.workflow_id)}", code=Code.QUEUED)

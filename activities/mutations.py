@@ -83,7 +83,7 @@ class Mutations:
             return MutationResult(sent=True, applied="maybe", reason=reason)
         try:
             step_input = self._authorizer.authorize_mutation(step_input)
-            etcd = self._clusters.connect(step_input.cluster).expecting(
+            etcd = self._clusters.connect(step_input.cluster).pinned_to(
                 step_input.context.cluster_id, step_input.voter_urls
             )
             etcd.authenticate(step_input.context.avoid)

@@ -14,7 +14,7 @@ from temporalio.service import RPCError
 
 from activities.clusters_file import Clusters
 from activities.temporal_client import TemporalClient
-from memberflow.client.runs import Run, find, list_runs, lock_holder
+from memberflow.client.runs import Run, find_run, list_runs, lock_holder
 from memberflow.membership.checks import Check
 from memberflow.membership.cluster_identity import check_identity
 from memberflow.membership.errors import ClusterUnreachable, WrongCluster
@@ -59,9 +59,9 @@ def check_status_and_identity(
     """
     cluster = activity_input.cluster
     if activity_input.cluster_id:
-        etcd = clusters.connect(cluster).expecting(activity_input.cluster_id, activity_input.voter_urls)
+        etcd = clusters.connect(cluster).pinned_to(activity_input.cluster_id, activity_input.voter_urls)
         return etcd, etcd.check_status(), ()
-    etcd, status = find_cluster(cluster, clusters, temporal, lambda etcd: etcd.check_status())
+    etcd, status = connect_with_fallback(cluster, clusters, temporal, lambda etcd: etcd.check_status())
     outcome = temporal.call_or_default(last_successful_outcome(temporal.client, cluster), None, workaround(status))
     # If the clusters file pins the cluster ID, every status check is already verified against that.
     recorded_id = outcome.cluster_id if outcome and not clusters.cluster_id(cluster) else None
@@ -70,7 +70,7 @@ def check_status_and_identity(
     return etcd, status, refusals
 
 
-def find_cluster(
+def connect_with_fallback(
     cluster: str, clusters: Clusters, temporal: TemporalClient, probe: Callable[[Etcd], T]
 ) -> tuple[Etcd, T]:
     """
@@ -86,7 +86,7 @@ def find_cluster(
         outcome = temporal.call_or_default(last_successful_outcome(temporal.client, cluster), None)
         if outcome is None or not outcome.cluster_id:
             raise
-        etcd = etcd.expecting(outcome.cluster_id, outcome.voter_urls)
+        etcd = etcd.pinned_to(outcome.cluster_id, outcome.voter_urls)
         return etcd, probe(etcd)
 
 
@@ -164,7 +164,7 @@ async def _closed_runs(client: Client, workflow_id: str, max_age: timedelta | No
 
 async def _last_lock_holder(client: Client, cluster: str) -> Run | None:
     """Return the change that most recently held the cluster lock. This does not depend on visibility."""
-    lock = await find(client, lock_id(cluster))
+    lock = await find_run(client, lock_id(cluster))
     if lock and operation_of(cluster, lock.info.parent_execution.workflow_id):
         return await lock_holder(client, lock)
     return None

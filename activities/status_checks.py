@@ -11,7 +11,7 @@ from temporalio import activity
 from activities.clusters_file import ClusterConfig, Clusters
 from activities.failures import as_application_errors
 from activities.heartbeat import heartbeating
-from activities.past_changes import find_cluster
+from activities.past_changes import connect_with_fallback
 from activities.temporal_client import TemporalClient
 from memberflow.client.changes import read_lock
 from memberflow.membership.checks import (
@@ -25,7 +25,7 @@ from memberflow.membership.checks import (
 from memberflow.membership.codes import Code
 from memberflow.membership.errors import InvalidConfiguration, MemberflowError, WrongCluster
 from memberflow.membership.etcd import Etcd
-from memberflow.membership.etcd_errors import NO_ACCESS, EtcdError, has_kind
+from memberflow.membership.etcd_errors import AUTH_ERRORS, EtcdError, has_kind
 from memberflow.membership.model import ClusterStatus
 from memberflow.membership.reason import Reason
 from memberflow.membership.steps import STEPS
@@ -72,7 +72,7 @@ class StatusChecks:
         return [self._describe_cluster(cluster) for cluster in self._clusters.names()]
 
     def _describe_cluster(self, cluster: str) -> Reachability:
-        config_error = self._clusters.problem(cluster)
+        config_error = self._clusters.config_error(cluster)
         try:
             task_queue, endpoints = self._clusters.task_queue(cluster), self._clusters.endpoints(cluster)
         except InvalidConfiguration as error:
@@ -88,7 +88,7 @@ class StatusChecks:
         The status consists of a linearizable member list, each member's own status, and the leader's Raft progress.
         """
         with as_application_errors(), heartbeating():
-            etcd = self._clusters.connect(step_input.cluster).expecting(
+            etcd = self._clusters.connect(step_input.cluster).pinned_to(
                 step_input.context.cluster_id, step_input.voter_urls
             )
             step_input = with_worker_policy(step_input, self._clusters)
@@ -99,7 +99,7 @@ class StatusChecks:
         """Return the cluster's status, the state of its lock and any warnings, for `memberflow status`."""
         cluster, temporal = inspect_input.cluster, self._temporal
         with as_application_errors(), heartbeating():
-            etcd, status = find_cluster(cluster, self._clusters, temporal, lambda etcd: etcd.check_status())
+            etcd, status = connect_with_fallback(cluster, self._clusters, temporal, lambda etcd: etcd.check_status())
             status = etcd.with_peer_connectivity(status)
             lock = temporal.call_or_default(read_lock(temporal.client, cluster), LockState())
             # While a change holds the lock, a learner is expected, and the change reports its peer connectivity.
@@ -133,7 +133,7 @@ def is_fatal_at_first_check(error: MemberflowError) -> bool:
     """
     info = activity.info()
     retrying_for = info.current_attempt_scheduled_time - info.scheduled_time
-    is_permanent = has_kind(error, *NO_ACCESS) or isinstance(error, (InvalidConfiguration, WrongCluster))
+    is_permanent = has_kind(error, *AUTH_ERRORS) or isinstance(error, (InvalidConfiguration, WrongCluster))
     return is_permanent or retrying_for >= _FIRST_CHECK_TIMEOUT
 
 
@@ -182,7 +182,7 @@ def find_access_refusal(etcd: Etcd) -> Refuse | None:
     try:
         etcd.check_access()
     except EtcdError as error:
-        if error.kind in NO_ACCESS:
+        if error.kind in AUTH_ERRORS:
             return Refuse(str(error), error.hint, error.name)
         raise
     return None

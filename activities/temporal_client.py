@@ -11,7 +11,7 @@ from temporalio.client import AsyncActivityCancelledError, Client
 from temporalio.exceptions import ApplicationError
 from temporalio.service import RPCError, RPCStatusCode
 
-from memberflow.client.runs import find, holds_lock
+from memberflow.client.runs import find_run, holds_lock
 from memberflow.messages.ids import lock_id
 
 T = TypeVar("T")
@@ -68,7 +68,7 @@ class TemporalClient:
         info = activity.info()
         cancellation_reason, lock = await asyncio.gather(
             self._heartbeat_now(info.task_token, "sending the request", recipient_id),
-            find(self.client, lock_id(cluster)),
+            find_run(self.client, lock_id(cluster)),
         )
         if cancellation_reason:
             return cancellation_reason, False

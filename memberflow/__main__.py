@@ -13,7 +13,7 @@ try:
 
     from memberflow.cli.app import COMMANDS, app
     from memberflow.cli.terminal import error_to_json, output_mode, print_failure, print_json, requested_format
-    from memberflow.client.errors import DONE, FAILED, INTERRUPTED, USAGE, CommandError, end_process
+    from memberflow.client.errors import DONE, FAILED, INTERRUPTED, USAGE, CommandError, exit_immediately
 
     for command in COMMANDS:
         import_module(f"memberflow.cli.{command}")
@@ -36,10 +36,10 @@ def main() -> None:
     except SystemExit as error:
         code = error.code if isinstance(error.code, int) else FAILED
     except Exception as error:  # noqa: BLE001  (a crash during interpreter shutdown would mask the exit code)
-        from memberflow.client.errors import command_error
+        from memberflow.client.errors import to_command_error
 
-        code = print_failure(command_error(error))
-    end_process(code)
+        code = print_failure(to_command_error(error))
+    exit_immediately(code)
 
 
 def _print_usage_error(error: TyperException) -> int:

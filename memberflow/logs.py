@@ -24,7 +24,7 @@ _NUMBERS_AND_IDS = re.compile(r"[0-9a-f]*\d[0-9a-f-]*")
 _SDK_KEY_RENAMES = {"workflow_run_id": "run_id", "activity_type": "activity"}
 
 #: The keys that a log line can have, in output order. Any other key is dropped, which keeps the schema stable.
-KEYS = (
+LOG_KEYS = (
     *("timestamp", "level", "logger", "event"),
     *("cluster", "member", "workflow_id", "run_id", "workflow_type", "activity", "attempt"),
     *("stage", "mutation", "applied", "error", "code", "reason"),
@@ -59,7 +59,7 @@ def set_up_logs(level: int = logging.INFO) -> None:
             ],
         )
     )
-    handler.addFilter(Repeats())
+    handler.addFilter(RateLimitFilter())
     logging.basicConfig(handlers=[handler], level=level, force=True)
     structlog.configure(
         processors=[*shared_processors, structlog.stdlib.ProcessorFormatter.wrap_for_formatter],
@@ -68,7 +68,7 @@ def set_up_logs(level: int = logging.INFO) -> None:
     )
 
 
-class Repeats(logging.Filter):
+class RateLimitFilter(logging.Filter):
     """
     A thread-safe filter that limits how many similar warnings and errors are logged per minute.
 
@@ -138,7 +138,7 @@ def _target_fields(argument: Any) -> dict[str, str]:
 
 
 def _drop_unknown_keys(_: Any, __: str, event: MutableMapping[str, Any]) -> MutableMapping[str, Any]:
-    return {key: event[key] for key in KEYS if key in event}
+    return {key: event[key] for key in LOG_KEYS if key in event}
 
 
 def _flatten_temporal_context(_: Any, __: str, event: MutableMapping[str, Any]) -> MutableMapping[str, Any]:

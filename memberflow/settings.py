@@ -59,7 +59,7 @@ class Settings:
         return self.address.startswith("unix:")
 
     @property
-    def patience(self) -> float:
+    def startup_timeout(self) -> float:
         """How many seconds to wait for a server or worker that may still be starting, for example during boot."""
         return 60.0 if self.is_local_temporal else 15.0
 
@@ -145,7 +145,7 @@ def clusters_file() -> Path:
     """
     if path := os.environ.get("MEMBERFLOW_CLUSTERS"):
         return Path(path)
-    candidates = clusters_files()
+    candidates = clusters_file_candidates()
     selected = next((path for path in candidates if path.exists()), candidates[-1 if os.geteuid() == 0 else -2])
     if selected == candidates[0] and selected.exists() and selected.stat().st_uid not in (0, os.geteuid()):
         raise InvalidConfiguration(
@@ -154,7 +154,7 @@ def clusters_file() -> Path:
     return selected
 
 
-def clusters_files() -> tuple[Path, ...]:
+def clusters_file_candidates() -> tuple[Path, ...]:
     """Return the paths searched for the clusters file when MEMBERFLOW_CLUSTERS is unset, in order of precedence."""
     in_cwd = Path("clusters.toml")
     try:

@@ -66,7 +66,7 @@ def shared_harness(tmp_path_factory, etcd_binary, server):
     """Run the session-wide harness and its worker. Tests use it through the `harness` fixture."""
     harness = Harness(tmp_path_factory.mktemp("harness"), etcd_binary, server)
     harness.write_clusters_file()
-    harness.worker = WorkerProcess(harness.folder, server.address, harness.clusters_file)
+    harness.worker = WorkerProcess(harness.directory, server.address, harness.clusters_file)
     harness.worker.start()
     # Commands fail fast when no worker is polling, and a worker can be slow to start on a busy machine.
     eventually(lambda: "worker started" in harness.worker.log_text(), "the worker")

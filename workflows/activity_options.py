@@ -8,7 +8,7 @@ from temporalio import workflow
 from temporalio.common import Priority, RetryPolicy
 
 from memberflow.messages.lock import MUTATION_DEADLINE
-from memberflow.messages.queues import URGENT
+from memberflow.messages.queues import MUTATION_PRIORITY
 
 _FOREVER = timedelta(days=3650)
 _RETRY_FOREVER = RetryPolicy(
@@ -32,7 +32,7 @@ MUTATION = workflow.ActivityConfig(
     start_to_close_timeout=timedelta(seconds=MUTATION_DEADLINE + 20),
     heartbeat_timeout=timedelta(seconds=10),
     retry_policy=RetryPolicy(maximum_attempts=1),
-    priority=Priority(priority_key=URGENT),
+    priority=Priority(priority_key=MUTATION_PRIORITY),
 )
 #: A wait for another workflow to close. It only talks to Temporal, so its cancellation need not be awaited.
 WAIT_FOR_WORKFLOW = workflow.ActivityConfig(

@@ -79,8 +79,8 @@ class ListClusters:
         try:
             clusters = await run_activity(StatusChecks.list_clusters, None, CONFIG_READ, "Read the clusters file")
         except Abort as abort:
-            return ClusterList(problem=abort.reason.message, asked=started_at)
-        return ClusterList(tuple(await asyncio.gather(*map(_check_reachability, clusters))), asked=started_at)
+            return ClusterList(problem=abort.reason.message, server_time=started_at)
+        return ClusterList(tuple(await asyncio.gather(*map(_check_reachability, clusters))), server_time=started_at)
 
 
 async def _task_queue_of(cluster: str) -> str:

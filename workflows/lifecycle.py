@@ -30,7 +30,7 @@ async def run_change(
 ) -> Outcome:
     """Run `steps`, and end the workflow with their outcome. `stages` lists the stages that Temporal's UI shows."""
     change.request, change.cluster, change.member = request, request.cluster, request.subject
-    change.update_view(what=request.summary, operation=request.operation, stages=("preflight", "lock", *stages))
+    change.update_view(summary=request.summary, operation=request.operation, stages=("preflight", "lock", *stages))
     try:
         outcome = build_outcome(change, await steps(change))
     except (Abort, TimeoutError, asyncio.CancelledError) as error:
@@ -58,8 +58,8 @@ async def rollback_on_failure(change: Change, rollback: Rollback) -> AsyncIterat
 
 
 async def _roll_back(change: Change, rollback: Rollback, reason: Reason) -> bool:
-    """Run `rollback`, and return True if it was too late. Every wait in here is bounded by `end_timeout`."""
-    timeout = Policy.end_timeout.total_seconds()
+    """Run `rollback`, and return True if it was too late. Every wait in here is bounded by `abort_timeout`."""
+    timeout = Policy.abort_timeout.total_seconds()
     expires_at = workflow.time() + timeout
     with suppress(Abort):
         await drain_requests_after_reset(change)

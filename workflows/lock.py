@@ -21,7 +21,7 @@ from memberflow.membership.failures import Failure
 from memberflow.membership.reason import Reason
 from memberflow.messages.ids import lock_id
 from memberflow.messages.lock import MUTATION_DEADLINE, ChangeRun, LockWaiter
-from memberflow.messages.queues import URGENT, fairness_key
+from memberflow.messages.queues import MUTATION_PRIORITY, fairness_key
 from workflows.activity_options import WAIT_FOR_WORKFLOW
 from workflows.base import ClusterWorkflow
 from workflows.run_activity import cancellation_count, uninterruptible
@@ -108,7 +108,7 @@ class Lock:
             ClusterLock.run,
             id=lock_id(cluster),
             parent_close_policy=workflow.ParentClosePolicy.REQUEST_CANCEL,
-            priority=Priority(priority_key=URGENT, fairness_key=fairness_key(cluster)),
+            priority=Priority(priority_key=MUTATION_PRIORITY, fairness_key=fairness_key(cluster)),
             static_summary=f"Membership lock for {cluster}",
         )
         run_id = None

@@ -102,7 +102,7 @@ def _partial_replacement_hint(change: Change, reason: Reason) -> str:
 
 def _in_doubt_reason(change: Change, original: Reason) -> Reason:
     message = (
-        f"{change.in_doubt.describe()}. Gave up waiting after {format_duration(Policy.end_timeout)}. "
+        f"{change.in_doubt.describe()}. Gave up waiting after {format_duration(Policy.abort_timeout)}. "
         f"The change was stopping because: {original.message}"
     )
     hint = (

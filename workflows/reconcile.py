@@ -13,9 +13,9 @@ from contextlib import AbstractAsyncContextManager, nullcontext
 from temporalio import workflow
 
 from activities.authorization import NameReused, NotAllowed
-from memberflow.membership.checks import has_no_space
+from memberflow.membership.checks import has_nospace_alarm
 from memberflow.membership.codes import Code
-from memberflow.membership.etcd_errors import NO_ACCESS, Kind
+from memberflow.membership.etcd_errors import AUTH_ERRORS, Kind
 from memberflow.membership.failures import Failure
 from memberflow.membership.in_doubt import DRAIN_PERIOD
 from memberflow.membership.policy import Policy
@@ -37,7 +37,7 @@ _TRANSIENT_REFUSALS = {Failure.QUORUM_AT_RISK, Failure.ORDER_IMPOSSIBLE}
 _RECHECK_DELAYS = (1.0, 2.0, 4.0, 8.0)
 
 # Retrying cannot help if etcd denies access, the clusters file forbids the change, or the name has been reused.
-_PERMANENT_ERRORS = {*(kind.name for kind in NO_ACCESS), NotAllowed.__name__, NameReused.__name__}
+_PERMANENT_ERRORS = {*(kind.name for kind in AUTH_ERRORS), NotAllowed.__name__, NameReused.__name__}
 
 # If etcd rejects this many promotions with MemberNotLearner, its member list and raft disagree permanently. Until then,
 # the new voter may simply be slow to apply its own promotion.
@@ -190,11 +190,11 @@ async def disarm_nospace_alarm(change: Change, member_id: str | None) -> None:
 
     The removal is already complete, so this cannot be cancelled, and a failure is only a warning.
     """
-    if not member_id or not has_no_space(change.last_check.status, member_id):
+    if not member_id or not has_nospace_alarm(change.last_check.status, member_id):
         return
 
     async def disarm() -> None:
-        async with deadline(Policy.end_timeout.total_seconds(), "Deadline for disarming the NOSPACE alarm"):
+        async with deadline(Policy.abort_timeout.total_seconds(), "Deadline for disarming the NOSPACE alarm"):
             await reconcile(change, DISARM, member_id)
 
     try:

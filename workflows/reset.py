@@ -53,7 +53,7 @@ async def _drain_requests(change: Change) -> None:
     await workflow.sleep(MUTATION_DEADLINE, summary="Wait for any mutation from before the reset to finish")
     check = await _check_status(change)
     change.in_doubt.assume_unknown_request(check.status)
-    await change.in_doubt.wait_until_resolved(Policy.end_timeout.total_seconds())
+    await change.in_doubt.wait_until_resolved(Policy.abort_timeout.total_seconds())
 
 
 async def _find_leftovers(change: Change) -> str | None:
@@ -75,7 +75,7 @@ async def _find_leftovers(change: Change) -> str | None:
 
 async def _check_status(change: Change) -> StatusCheckResult:
     """Check the status and evaluate it for the add, so that the verdict is Done if the new member is listed."""
-    options: workflow.ActivityConfig = {**STATUS_CHECK, "schedule_to_close_timeout": Policy.end_timeout}
+    options: workflow.ActivityConfig = {**STATUS_CHECK, "schedule_to_close_timeout": Policy.abort_timeout}
     step_input = change.step_input(ADD, None)
     context = replace(step_input.context, peer_urls=change.request.requested_change.peer_urls)
     step_input = replace(step_input, context=context)

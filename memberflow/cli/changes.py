@@ -8,10 +8,10 @@ from typing import TYPE_CHECKING, Annotated, Literal
 import typer
 
 from memberflow.cli.app import INSPECT, app, examples, run
-from memberflow.cli.options import Cluster, Json, ListOutput, read_duration
+from memberflow.cli.options import Cluster, Json, ListOutput, parse_duration_option
 
 if TYPE_CHECKING:
-    from memberflow.client.changes import Filter, PastChange
+    from memberflow.client.changes import ChangeFilter, PastChange
 
 
 @app.command(
@@ -33,7 +33,7 @@ def changes(
         timedelta | None,
         typer.Option(
             "--since",
-            parser=read_duration,
+            parser=parse_duration_option,
             metavar="DURATION",
             help="List only changes started within this period, such as 7d.",
         ),
@@ -42,12 +42,12 @@ def changes(
     json: Json = False,
 ) -> None:
     """List a cluster's running and past changes, newest first."""
-    from memberflow.client.changes import Filter
+    from memberflow.client.changes import ChangeFilter
 
-    run(_changes(cluster, Filter(limit, operation, tuple(outcome or ()), since)), json=json, output=output)
+    run(_changes(cluster, ChangeFilter(limit, operation, tuple(outcome or ()), since)), json=json, output=output)
 
 
-async def _changes(cluster: str, change_filter: Filter) -> int:
+async def _changes(cluster: str, change_filter: ChangeFilter) -> int:
     from dataclasses import asdict
 
     from memberflow.cli.session import connect_to_temporal
@@ -72,7 +72,7 @@ async def _changes(cluster: str, change_filter: Filter) -> int:
 
 def _print_table(matches: list[PastChange]) -> None:
     """Print one row per change, with the reason for a failure indented below it."""
-    from memberflow.cli.terminal import format_seconds, output_mode, print_stdout, table
+    from memberflow.cli.terminal import format_seconds, format_table, output_mode, print_stdout
 
     columns = ["STARTED", "CHANGE", "OUTCOME", "DURATION", "REQUESTED BY"]
     if output_mode.format == "wide":
@@ -89,7 +89,7 @@ def _print_table(matches: list[PastChange]) -> None:
         ][: len(columns)]
         for change in matches
     ]
-    header, *lines = table(columns, rows)
+    header, *lines = format_table(columns, rows)
     print(header)
     for change, line in zip(matches, lines, strict=True):
         print(line)

@@ -54,7 +54,7 @@ async def _demo(keep: bool) -> int:  # noqa: FBT001  (a command-line option)
         try:
             binary = await asyncio.to_thread(find_etcd, cache_dir(), print_stderr)
             environment = await start_demo(binary, directory, cleanup, print_stderr)
-            environment.background.use()
+            environment.background.export_address()
             client, settings = await connect_with_worker()
             await environment.wait_until_reconfigurable()
             outcome = await _join(client, settings, environment)
@@ -77,16 +77,18 @@ async def _join(client: Client, settings: Settings, environment: Demo) -> Outcom
     from memberflow.cli.progress import ProgressDisplay
     from memberflow.cli.run_change import describe_outcome, follow_on_terminal
     from memberflow.client.change_status import read_member_env
-    from memberflow.client.connect import caller
+    from memberflow.client.connect import caller_identity
     from memberflow.client.start import start
     from memberflow.local.demo import CLUSTER, NEW_MEMBER
-    from memberflow.local.etcd_cluster import LocalFailure
+    from memberflow.local.etcd_cluster import LocalStartupError
     from memberflow.membership.codes import Code
     from memberflow.messages.requests import JoinRequest
 
     member = environment.members[-1]
     print_stderr(f"\n$ memberflow join {CLUSTER} {NEW_MEMBER} --peer-url {member.peer_url}")
-    request = JoinRequest(cluster=CLUSTER, name=NEW_MEMBER, peer_urls=(member.peer_url,), requested_by=caller())
+    request = JoinRequest(
+        cluster=CLUSTER, name=NEW_MEMBER, peer_urls=(member.peer_url,), requested_by=caller_identity()
+    )
     handle, _ = await start(client, settings, request)
     startup: asyncio.Task[None] | None = None
 
@@ -104,7 +106,7 @@ async def _join(client: Client, settings: Settings, environment: Demo) -> Outcom
     status = await follow_on_terminal(client, handle, display, on_status=start_member)
     outcome = status.end if status else None
     if outcome is None or outcome.outcome != "promoted":
-        raise LocalFailure(describe_outcome(outcome) if outcome else "Temporal stopped responding")
+        raise LocalStartupError(describe_outcome(outcome) if outcome else "Temporal stopped responding")
     print_stderr(describe_outcome(outcome))
     for warning in outcome.warnings:
         if warning not in display.printed_warnings:
@@ -117,12 +119,14 @@ async def _report(client: Client, environment: Demo, outcome: Outcome) -> bool:
     import asyncio
 
     from memberflow.cli.terminal import pluralize
-    from memberflow.local.etcd_cluster import promotes
+    from memberflow.local.etcd_cluster import promotion_counts
 
     requests = environment.proxies.requests()
     lost = requests.count("lost")
     status_check = await _status_check_after_promotion(client, outcome)
-    successes, failures = await asyncio.to_thread(promotes, [member.client_url for member in environment.members])
+    successes, failures = await asyncio.to_thread(
+        promotion_counts, [member.client_url for member in environment.members]
+    )
     print_stderr("\nWhat happened:")
     print_stderr(f"  1. The worker sent {pluralize(len(requests), 'MemberPromote request')}.", 5)
     print_stderr(f"  2. The proxy dropped {pluralize(lost, 'response')}.", 5)

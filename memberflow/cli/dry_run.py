@@ -11,7 +11,7 @@ from memberflow.cli.session import connect_with_worker
 from memberflow.cli.terminal import pluralize, print_findings, print_hint, print_stdout, print_structured, spinner
 from memberflow.client.errors import DONE, REFUSED
 from memberflow.client.inspect import run_inspection
-from memberflow.membership.checks import Check, refusal
+from memberflow.membership.checks import Check, first_refusal
 from memberflow.messages.apply import ApplyPlan, ApplyRequest
 from memberflow.messages.requests import ChangeRequest, Plan, PlanRequest
 from memberflow.settings import Settings
@@ -87,7 +87,7 @@ async def check_first_change(
     client: Client, settings: Settings, request: ApplyRequest, plan: ApplyPlan
 ) -> tuple[Check, ...]:
     """Return the preflight checks of the plan's first change, which show, for example, that it would be queued."""
-    if not plan.steps or refusal(plan.checks):
+    if not plan.steps or first_refusal(plan.checks):
         return ()
     return (await fetch_change_plan(client, settings, request.change(plan.steps[0]))).checks
 
@@ -112,13 +112,13 @@ def _checks_to_json(checks: Sequence[Check]) -> list[dict[str, str]]:
 
 
 def _exit_code(checks: Sequence[Check]) -> int:
-    return REFUSED if refusal(checks) else DONE
+    return REFUSED if first_refusal(checks) else DONE
 
 
 def _print_report(headline: str, checks: Sequence[Check], *, verbose: bool) -> None:
     """Print the check that blocks the change, or `headline` if none does, and then the remaining checks."""
     blocking = next((check for check in checks if check.verdict.kind == _blocking_verdict(checks)), None)
-    if refused := refusal(checks):
+    if refused := first_refusal(checks):
         print_stdout(f"Would be refused: {refused}.")
         print_hint(refused.hint, to_stdout=True)
     else:

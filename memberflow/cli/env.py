@@ -83,9 +83,9 @@ async def _env(cluster: str, name: str, operation: str | None, file: Path | None
         member_env = await read_member_env(client, status)
     change = describe_change(run.workflow_id)
     if status.end and status.end.outcome == "refused":
-        message = f"no member env is available, because {change} was refused: {status.end.why}"
+        message = f"no member env is available, because {change} was refused: {status.end.failure_reason}"
         hint = f"check the members: `memberflow status {cluster}`"
-        raise CommandError(FAILED, message, hint, reason_code=status.end.why.code)
+        raise CommandError(FAILED, message, hint, reason_code=status.end.failure_reason.code)
     if status.member_env_invalid_reason:
         message = f"the member env must not be used, because {change} {status.member_env_invalid_reason}"
         raise CommandError(FAILED, message, "run the join or replacement again to get a new one")

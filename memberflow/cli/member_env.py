@@ -42,7 +42,7 @@ class MemberEnvWriter:
 
         Return instructions for starting the member the first time that the change waits for it, and None otherwise.
         """
-        change = status.running or status
+        change = status.current_change or status
         cluster, _, name = parse_change_id(change.run.workflow_id)
         if name in self.files and (change.end or (change.has_added and change.view is not self._queried_view)):
             self._queried_view = change.view
@@ -70,13 +70,13 @@ class MemberEnvWriter:
 
     def is_added(self, status: ChangeStatus, name: str) -> bool:
         """Return whether the named member can be started: it has been added, and its env file, if any, is written."""
-        change = status.running or status
+        change = status.current_change or status
         is_joining = parse_change_id(change.run.workflow_id)[2] == name
         return is_joining and change.has_added and (name in self.written or name not in self.files)
 
     def added_outcome(self, status: ChangeStatus, name: str) -> Outcome:
         """Return the `added` outcome, for a caller that waits only until the member can be started."""
-        change = status.running or status
+        change = status.current_change or status
         cluster = parse_change_id(change.run.workflow_id)[0]
         source = self.files.get(name, f"`memberflow env {cluster} {name}`")
         flags = "".join(f" and `{flag}`" for flag in _required_flags(change))

@@ -137,8 +137,8 @@ async def follow_on_terminal(
                 if isinstance(status, TemporalUnavailable):
                     progress.show(status)
                     continue
-                if last and last.running:
-                    await _show_if_finished(client, progress, last.running, status.running)
+                if last and last.current_change:
+                    await _show_if_finished(client, progress, last.current_change, status.current_change)
                 last = status
                 progress.show(status, await on_status(client, status) if on_status else None)
                 if stop_when(status):
@@ -239,11 +239,11 @@ def describe_outcome(outcome: Outcome) -> str:
     names = {"cluster": outcome.cluster, "member": outcome.member, "old": old, "change": change}
     match kind:
         case "refused":
-            return f"{outcome.why}. No changes were made."
+            return f"{outcome.failure_reason}. No changes were made."
         case "rolled-back":
-            return f"{change} was rolled back: {outcome.why}."
+            return f"{change} was rolled back: {outcome.failure_reason}."
         case "failed":
-            return f"{change} failed: {outcome.why}."
+            return f"{change} failed: {outcome.failure_reason}."
         case "cancelled":
             verb = "Rolled back" if "rollback" in outcome.seconds else "Stopped"
             return f"{verb} {change}: {outcome.reason or 'cancelled'}."

@@ -13,7 +13,7 @@ from memberflow.client.errors import USAGE, CommandError
 if TYPE_CHECKING:
     from temporalio.client import Client
 
-    from memberflow.local.background import Background
+    from memberflow.local.background import SupervisorConnection
     from memberflow.settings import Settings
 
 NOT_ISOLATED_WARNING = (
@@ -26,7 +26,7 @@ class LocalTemporal:
     """The local Temporal dev server and its worker, which commands use if no other Temporal is configured."""
 
     #: None if another Temporal is configured.
-    background: Background | None = None
+    background: SupervisorConnection | None = None
     #: Whether this command started the server.
     just_started: bool = False
 
@@ -36,14 +36,14 @@ class LocalTemporal:
 
         Raises CommandError if they fail to start, or are running with a different clusters file or task queue.
         """
-        from memberflow.local.background import check_folder, find, start
+        from memberflow.local.background import check_state_directory, find, start
         from memberflow.settings import clusters_file, is_temporal_configured, state_dir, task_queue
 
         if is_temporal_configured():
             return
         file, server = clusters_file().absolute(), find(state_dir())
         if server:
-            check_folder(server.folder)
+            check_state_directory(server.directory)
         else:
             if not file.exists():
                 return  # connecting reports the missing configuration
@@ -57,14 +57,14 @@ class LocalTemporal:
         if server.info["task_queue"] != task_queue():
             message = f"the local worker polls the task queue {server.info['task_queue']!r}, not {task_queue()!r}"
             raise CommandError(USAGE, message, "stop it with `memberflow down`, or unset MEMBERFLOW_TASK_QUEUE")
-        server.use()
+        server.export_address()
         self.background = server
 
 
 local_temporal = LocalTemporal()
 
 
-def describe_ui_address(background: Background, page: str = "") -> str:
+def describe_ui_address(background: SupervisorConnection, page: str = "") -> str:
     """Return the URL of a page in the local Temporal UI, and how to open it from another machine."""
     url = background.info["ui"]
     port = url.rpartition(":")[2]
@@ -91,10 +91,10 @@ async def connect_to_temporal() -> tuple[Client, Settings]:
 
 async def _report_resumed_changes(client: Client) -> None:
     """Name the changes that were open when the dev server stopped. They resume now, whatever this command does."""
-    from memberflow.client.changes import list_open
+    from memberflow.client.changes import list_open_changes
     from memberflow.messages.ids import describe_change, parse_change_id
 
-    for run in await list_open(client):
+    for run in await list_open_changes(client):
         cluster, _, member = parse_change_id(run.workflow_id)
         requested_at = run.began.astimezone().strftime("%Y-%m-%d %H:%M")
         cancel_command = f"memberflow cancel {cluster} {member}".rstrip()

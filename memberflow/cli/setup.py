@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 from memberflow.cli.app import SET_UP, app, examples, run
 from memberflow.cli.options import Json, NewCluster, Output
-from memberflow.client.errors import UNAVAILABLE, USAGE, CommandError, command_error
+from memberflow.client.errors import UNAVAILABLE, USAGE, CommandError, to_command_error
 from memberflow.membership.errors import ClusterUnreachable, MemberflowError
 
 if TYPE_CHECKING:
@@ -44,15 +44,15 @@ def setup(cluster: NewCluster, output: Output = None, json: Json = False) -> Non
         run(_verify(entry), json=json, output=output)
     except KeyboardInterrupt:
         if entry.detected:
-            entry.take_back()
+            entry.restore()
         raise
     except (CommandError, MemberflowError) as cause:
-        error = command_error(cause)
+        error = to_command_error(cause)
         if entry.detected is None:
             raise _explain_ignored_endpoints(entry, error) from None
         result = f"added {cluster} to {entry.file}, but could not verify it"
         if error.code != UNAVAILABLE:  # without a worker, there is no evidence that the entry is wrong
-            entry.take_back()
+            entry.restore()
             result = f"cannot set up {cluster}"
         hint = error.hint or f"check {entry.detected.source} and the name {cluster}, then run the command again"
         # The default hint of this error refers to the entry that was just removed. Keep a more specific one.
@@ -61,7 +61,7 @@ def setup(cluster: NewCluster, output: Output = None, json: Json = False) -> Non
         raise CommandError(error.code, f"{result}: {error.message}", hint, reason_code=error.reason_code) from None
 
 
-class Entry:
+class ClusterEntry:
     """One cluster's table in the clusters file."""
 
     def __init__(self, file: Path, cluster: str, before: str | None, detected: DetectedEtcd | None) -> None:
@@ -99,13 +99,13 @@ class Entry:
             if detected.password:
                 self._password_file.unlink(missing_ok=True)  # an existing file would keep its permissions
                 write_atomically(self._password_file, detected.password.encode(), 0o600)
-            self._replace(f"{text}{detected.table(self.cluster, self._password_file)}")
+            self._replace(f"{text}{detected.to_toml(self.cluster, self._password_file)}")
         except OSError as error:
             raise CommandError(
                 USAGE, f"cannot write {self.file}: {error.strerror}", "run the command as the file's owner"
             ) from None
 
-    def take_back(self) -> None:
+    def restore(self) -> None:
         """Restore the file's original contents."""
         self._replace(self._original or "")
         if self._original is None:
@@ -123,9 +123,9 @@ class Entry:
         self._written = text
 
 
-def _find_entry(cluster: str) -> Entry:
+def _find_entry(cluster: str) -> ClusterEntry:
     """Return the cluster's existing entry, or a new one from detected settings. Raises CommandError with USAGE."""
-    from memberflow.clusters import read_tables
+    from memberflow.clusters import parse_clusters_file
     from memberflow.local.etcd_detection import API_SERVER, detect_etcd
     from memberflow.membership.names import check_name
     from memberflow.settings import clusters_file
@@ -137,7 +137,7 @@ def _find_entry(cluster: str) -> Entry:
         raise CommandError(USAGE, str(error)) from None
     try:
         before = _read_if_exists(file)
-        names = read_tables(before or "").names
+        names = parse_clusters_file(before or "").names
     except ValueError as error:
         raise CommandError(USAGE, f"{file}: {error}", "fix the file, then run the command again") from None
     except OSError as error:
@@ -145,19 +145,19 @@ def _find_entry(cluster: str) -> Entry:
             USAGE, f"cannot read {file}: {error.strerror}", "run the command as the file's owner"
         ) from None
     if cluster in names:
-        return Entry(file, cluster, before, None)
+        return ClusterEntry(file, cluster, before, None)
     detected = detect_etcd()
     if detected is None:
         message = f"cannot detect the endpoints of {cluster}: ETCDCTL_ENDPOINTS is not set, and {API_SERVER} is missing"
         hint = f"set etcdctl's environment variables and run the command again, or add an entry like this to {file}:"
         raise CommandError(USAGE, message, f"{hint}\n\n{_ENTRY_TEMPLATE.format(name=cluster)}")
-    return Entry(file, cluster, before, detected)
+    return ClusterEntry(file, cluster, before, detected)
 
 
-def _explain_ignored_endpoints(entry: Entry, error: CommandError) -> CommandError:
+def _explain_ignored_endpoints(entry: ClusterEntry, error: CommandError) -> CommandError:
     """If an existing entry is unreachable and etcdctl uses other endpoints, extend the error to suggest those."""
     from memberflow.local.etcd_detection import detect_etcd
-    from memberflow.membership.checks import endpoints_row
+    from memberflow.membership.checks import format_endpoints_setting
 
     if error.reason_code != ClusterUnreachable.__name__:
         return error
@@ -167,7 +167,7 @@ def _explain_ignored_endpoints(entry: Entry, error: CommandError) -> CommandErro
     if detected is None or all(url in entry.original_endpoints for url in detected.endpoints):
         return error
     ignored = f"The endpoints from {detected.source} were ignored, because {entry.cluster} is already in {entry.file}"
-    hint = f"if they belong to {entry.cluster}, update its entry with {endpoints_row(detected.endpoints)}"
+    hint = f"if they belong to {entry.cluster}, update its entry with {format_endpoints_setting(detected.endpoints)}"
     return CommandError(error.code, f"{error.message}. {ignored}", hint, reason_code=error.reason_code)
 
 
@@ -176,7 +176,7 @@ def _read_if_exists(file: Path) -> str | None:
     return file.read_text("utf-8-sig") if file.exists() else None
 
 
-async def _verify(entry: Entry) -> int:
+async def _verify(entry: ClusterEntry) -> int:
     """Have a worker check the cluster, and print the result. A new entry gets the endpoints of all live voters."""
     from memberflow.cli.doctor import check_clusters
     from memberflow.cli.session import connect_with_worker
@@ -191,7 +191,7 @@ async def _verify(entry: Entry) -> int:
         if detected and detected.endpoints:
             status = (await inspect(client, settings, cluster)).status
             _check_endpoints(cluster, detected.endpoints, status)
-            entry.write(detected.at(live_endpoints(status, detected.endpoints)))
+            entry.write(detected.with_endpoints(live_endpoints(status, detected.endpoints)))
         async for result in check_clusters(client, settings):
             if result.cluster == cluster and result.level == "fail":
                 raise CommandError(result.exit_code, result.message, result.hint, reason_code=result.code)
@@ -218,13 +218,13 @@ def _check_endpoints(cluster: str, endpoints: tuple[str, ...], status: ClusterSt
     raise CommandError(FAILED, message, "fix ETCDCTL_ENDPOINTS, or set it to those URLs if you mean that cluster")
 
 
-def _print_result(entry: Entry, inspection: Inspection) -> None:
-    from memberflow.cli.status import cluster_warnings, print_warnings, summary
+def _print_result(entry: ClusterEntry, inspection: Inspection) -> None:
+    from memberflow.cli.status import cluster_warnings, print_warnings, summarize_health
     from memberflow.cli.terminal import print_stdout
 
     if entry.detected:
         print_stdout(f"Added {entry.cluster} to {entry.file}, using {entry.detected.source}.")
     else:
         print_stdout(f"{entry.cluster} is already in {entry.file}. To regenerate its entry, delete it first.")
-    print_stdout(f"Cluster {entry.cluster}: {summary(inspection.status)}")
+    print_stdout(f"Cluster {entry.cluster}: {summarize_health(inspection.status)}")
     print_warnings(cluster_warnings(inspection))

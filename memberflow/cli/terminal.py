@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from rich.console import Console
 
 # Seconds before a spinner appears.
-_SOON = 0.7
+_SPINNER_DELAY = 0.7
 # Commands are quoted in backticks. They must remain pasteable, so they are not wrapped like prose.
 _COMMAND = re.compile(r"`[^`]+`")
 _TRAILING_COMMAND = re.compile(r"(.*:) `([^`]+)`", re.DOTALL)
@@ -186,7 +186,7 @@ def print_findings(findings: Iterable[tuple[str, str, str]], *, verbose: bool) -
         print_stdout(f"  {pluralize(passed, 'check')} passed")
 
 
-def table(columns: Sequence[str], rows: Iterable[Sequence[str]], width: int = 0) -> list[str]:
+def format_table(columns: Sequence[str], rows: Iterable[Sequence[str]], width: int = 0) -> list[str]:
     """
     Return the lines of a borderless table.
 
@@ -236,7 +236,7 @@ async def spinner(text: str) -> AsyncIterator[None]:
 async def _show_spinner_after_delay(text: str) -> None:
     import asyncio
 
-    await asyncio.sleep(_SOON)
+    await asyncio.sleep(_SPINNER_DELAY)
     if not sys.stderr.isatty():
         print_stderr(f"{text} …")
         return

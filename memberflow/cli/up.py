@@ -13,7 +13,7 @@ from memberflow.cli.options import Json, Output
 from memberflow.cli.terminal import print_stderr, print_structured
 
 if TYPE_CHECKING:
-    from memberflow.local.background import Background
+    from memberflow.local.background import SupervisorConnection
 
 
 @app.command(
@@ -72,11 +72,11 @@ def up(
         raise CommandError(USAGE, message, "stop it first: `memberflow down`")
     if is_temporal_configured():
         print_stderr("Warning: another Temporal is configured, so other commands will not use this dev server.")
-    local_temporal.background.use()
+    local_temporal.background.export_address()
     run(_up(local_temporal.background, detach=detach), json=json, output=output)
 
 
-async def _up(background: Background, *, detach: bool) -> int:
+async def _up(background: SupervisorConnection, *, detach: bool) -> int:
     """Wait for the worker to start. Unless `detach` is set, then block until the server exits or Ctrl-C stops it."""
     import asyncio
 
@@ -85,7 +85,7 @@ async def _up(background: Background, *, detach: bool) -> int:
 
     try:
         await connect_with_worker()
-        background.keep()
+        background.keep_running()
         _print_server_info(background)
         if detach:
             return DONE
@@ -93,7 +93,7 @@ async def _up(background: Background, *, detach: bool) -> int:
     except asyncio.CancelledError:
         if detach:
             raise
-        exit_error = background.end()
+        exit_error = background.exit_reason()
         if exit_error is None:
             asyncio.get_running_loop().remove_reader(background.connection)  # the exit is expected now
             await asyncio.to_thread(background.stop)
@@ -103,7 +103,7 @@ async def _up(background: Background, *, detach: bool) -> int:
     return DONE
 
 
-def _print_server_info(background: Background) -> None:
+def _print_server_info(background: SupervisorConnection) -> None:
     from memberflow.cli.session import NOT_ISOLATED_WARNING, describe_ui_address
 
     info = background.info

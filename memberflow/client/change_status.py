@@ -14,9 +14,9 @@ from temporalio.client import Client
 from temporalio.service import RPCError
 
 from memberflow.client.connect import ACTIVITY_TASKS, no_worker_hint, recent_pollers
-from memberflow.client.errors import FAILED, STILL_RUNNING, UNAVAILABLE, CommandError, is_not_allowed
+from memberflow.client.errors import FAILED, STILL_RUNNING, UNAVAILABLE, CommandError, is_access_denied
 from memberflow.client.outcomes import read_final_outcome, synthesize_outcome
-from memberflow.client.runs import QUERY_ERRORS, Handle, Run, describe
+from memberflow.client.runs import QUERY_ERRORS, Handle, Run, describe_run
 from memberflow.membership.codes import Code
 from memberflow.membership.failures import Failure
 from memberflow.membership.model import MemberEnv, SyncProgress
@@ -34,8 +34,8 @@ _UNCLAIMED_REPORT_DELAY = 5.0
 # These waits depend on another workflow, so their heartbeats carry a reason but no measurements.
 _WAITS_WITHOUT_PROGRESS = frozenset({Code.QUEUED, Code.LOCK_GRACE_PERIOD, Code.PAUSED, Code.AWAITING_OTHER_CHANGE})
 
-_VIEW = TypeAdapter(ChangeView)
-_HANDOVER: TypeAdapter[MemberEnv | None] = TypeAdapter(MemberEnv | None)
+_VIEW_ADAPTER = TypeAdapter(ChangeView)
+_MEMBER_ENV_ADAPTER: TypeAdapter[MemberEnv | None] = TypeAdapter(MemberEnv | None)
 _PROGRESS_ADAPTER = TypeAdapter(SyncProgress)
 
 
@@ -51,15 +51,15 @@ class ChangeStatus:
     #: A description of what the change is waiting for. Empty if it is not waiting.
     waiting_for: str
     #: The number of Temporal requests made to read this status.
-    calls: int
+    request_count: int
     #: The final outcome. None while the change is open.
     end: Outcome | None = None
     #: For an apply, the status of the change it is currently running. Otherwise None.
-    running: ChangeStatus | None = None
+    current_change: ChangeStatus | None = None
     #: Whether no worker has responded to queries for several seconds.
-    silent: bool = False
+    worker_unresponsive: bool = False
     #: The activity attempt that no worker has picked up, and the monotonic time at which it was first observed.
-    untaken: tuple[str, float] | None = None
+    unclaimed_activity: tuple[str, float] | None = None
     #: The `Code` of the wait that `waiting_for` describes. Empty if the change is not waiting.
     wait_code: str = ""
 
@@ -85,12 +85,12 @@ async def read_change_status(client: Client, handle: Handle, previous: ChangeSta
 
     The view is a function of the workflow history, so the view of `previous` is reused if the history has not grown.
     """
-    run = await describe(client, handle)
+    run = await describe_run(client, handle)
     cached_view = previous.view if previous and _history_position(previous.run) == _history_position(run) else None
     # A cancelled workflow has no result, so its outcome is built from the view.
     needs_query = cached_view is None and (run.is_open or run.status == "canceled")
     view = await _query_view(handle) if needs_query else cached_view
-    progress, wait = await heartbeat(client, run)
+    progress, wait = await read_pending_wait(client, run)
     scheduled = next((pending for pending in run.activities if _is_scheduled(pending)), None)
     unclaimed = None
     if scheduled:
@@ -104,18 +104,18 @@ async def read_change_status(client: Client, handle: Handle, previous: ChangeSta
         progress,
         waiting_for=wait.message if wait else "",
         wait_code=wait.code if wait else "",
-        calls=1 + needs_query + bool(scheduled),
-        untaken=unclaimed,
+        request_count=1 + needs_query + bool(scheduled),
+        unclaimed_activity=unclaimed,
     )
     if not run.is_open:
         return replace(status, end=await read_final_outcome(client, run, view))
     if parse_change_id(handle.id)[1] == APPLY and run.children:
         child_id = next(iter(run.children))
-        previous_child = previous.running if previous else None
+        previous_child = previous.current_change if previous else None
         if previous_child and previous_child.run.workflow_id != child_id:
             previous_child = None
         child = await read_change_status(client, client.get_workflow_handle(child_id), previous_child)
-        return replace(status, running=child, calls=status.calls + child.calls)
+        return replace(status, current_change=child, request_count=status.request_count + child.request_count)
     return status
 
 
@@ -137,12 +137,12 @@ async def read_member_env(client: Client, status: ChangeStatus) -> MemberEnv | N
     _, operation, member = parse_change_id(status.run.workflow_id)
     if status.member_env_invalid_reason or operation not in ("join", "replace"):
         return None
-    if status.run.unpause:
+    if status.run.unpause_hint:
         message = f"cannot read the member env while {describe_change(status.run.workflow_id)} is paused in Temporal"
-        raise CommandError(STILL_RUNNING, message, status.run.unpause, reason_code=Code.PAUSED)
+        raise CommandError(STILL_RUNNING, message, status.run.unpause_hint, reason_code=Code.PAUSED)
     handle: Handle = client.get_workflow_handle(status.run.workflow_id, run_id=status.run.run_id)
     try:
-        member_env = _HANDOVER.validate_python(await handle.query("member_env", rpc_timeout=_QUERY_TIMEOUT))
+        member_env = _MEMBER_ENV_ADAPTER.validate_python(await handle.query("member_env", rpc_timeout=_QUERY_TIMEOUT))
     except ValidationError as error:
         raise _invalid_member_env_error(handle.id, format_validation_error(error)) from None
     except QUERY_ERRORS as error:
@@ -154,7 +154,7 @@ async def read_member_env(client: Client, status: ChangeStatus) -> MemberEnv | N
     return member_env
 
 
-async def heartbeat(client: Client, run: Run) -> tuple[SyncProgress | None, Reason | None]:
+async def read_pending_wait(client: Client, run: Run) -> tuple[SyncProgress | None, Reason | None]:
     """
     Return the progress and the wait reason that the run's pending activities report. Either may be None.
 
@@ -194,7 +194,7 @@ def _history_position(run: Run) -> tuple[str, int]:
 async def _query_view(handle: Handle) -> ChangeView | None:
     try:
         response: Any = await handle.query("progress", rpc_timeout=_QUERY_TIMEOUT)
-        return _VIEW.validate_python(response)
+        return _VIEW_ADAPTER.validate_python(response)
     except QUERY_ERRORS:
         return None
 
@@ -220,8 +220,8 @@ def _track_unclaimed(pending: PendingActivityInfo, previous: ChangeStatus | None
     Temporal's own timestamps are of no use here, because this machine's clock may differ from the server's.
     """
     attempt = f"{pending.activity_id}/{pending.attempt}"
-    if previous and previous.untaken and previous.untaken[0] == attempt:
-        return previous.untaken
+    if previous and previous.unclaimed_activity and previous.unclaimed_activity[0] == attempt:
+        return previous.unclaimed_activity
     return attempt, time.monotonic()
 
 
@@ -236,7 +236,7 @@ async def _explain_unclaimed(client: Client, pending: PendingActivityInfo, first
         if not queue or await recent_pollers(client, queue, ACTIVITY_TASKS):
             return overdue
     except RPCError as error:
-        if is_not_allowed(error):
+        if is_access_denied(error):
             return overdue
         raise
     message = f"no worker is polling this cluster's task queue {queue!r}; run `memberflow worker --serve {queue}`"

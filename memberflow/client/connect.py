@@ -21,7 +21,7 @@ from memberflow.client.errors import (
     USAGE,
     CommandError,
     access_denied_error,
-    is_not_allowed,
+    is_access_denied,
     summarize_rpc_error,
     unavailable_hint,
 )
@@ -37,7 +37,7 @@ WORKFLOW_TASKS = TaskQueueType.TASK_QUEUE_TYPE_WORKFLOW
 ACTIVITY_TASKS = TaskQueueType.TASK_QUEUE_TYPE_ACTIVITY
 
 
-def caller() -> str:
+def caller_identity() -> str:
     """Return `user@host` for the audit trail. In a container, the user may be a numeric UID."""
     try:
         user = getpass.getuser()
@@ -60,11 +60,11 @@ async def connect(settings: Settings, runtime: Runtime | None = None) -> Client:
         hint = "create it with `memberflow setup CLUSTER`, or set TEMPORAL_ADDRESS to use existing workers"
         raise CommandError(USAGE, f"clusters file {settings.clusters_file} does not exist", hint)
     runtime = runtime or quiet_runtime()
-    options = {"identity": f"memberflow {caller()} {os.getpid()}", **settings.temporal}
+    options = {"identity": f"memberflow {caller_identity()} {os.getpid()}", **settings.temporal}
     if settings.is_local_temporal:
         proxy = HttpConnectProxyConfig(settings.address)
         options |= {"target_host": "temporal:7233", "http_connect_proxy_config": proxy}
-    timeout = max(CONNECT_DEADLINE, settings.patience)
+    timeout = max(CONNECT_DEADLINE, settings.startup_timeout)
     try:
         async with asyncio.timeout(timeout):
             return await Client.connect(**options, data_converter=DATA_CONVERTER, runtime=runtime)
@@ -72,14 +72,14 @@ async def connect(settings: Settings, runtime: Runtime | None = None) -> Client:
         hint = "fix the TEMPORAL_* variables or the profile in TEMPORAL_CONFIG_FILE"
         raise CommandError(USAGE, f"invalid Temporal configuration: {error}", hint) from None
     except (RuntimeError, TimeoutError, RPCError) as error:
-        if is_not_allowed(error):
+        if is_access_denied(error):
             raise access_denied_error(error) from error
-        cause = plain_reason(str(error)) or f"no response within {timeout:.0f}s"
+        cause = describe_connect_error(str(error)) or f"no response within {timeout:.0f}s"
         message = f"Temporal at {settings.address} is unreachable: {cause}"
         raise CommandError(UNAVAILABLE, message, unavailable_hint(settings)) from error
 
 
-def plain_reason(sdk_error: str) -> str:
+def describe_connect_error(sdk_error: str) -> str:
     """Extract a readable cause from the SDK's connection error, which is a debug dump of its Rust types."""
     if "InvalidContentType" in sdk_error:
         return "the server does not use TLS, but TEMPORAL_TLS or a configured certificate requires it"
@@ -109,9 +109,9 @@ async def recent_pollers(
     }
 
 
-async def workflow_pollers(client: Client, task_queue: str, patience: float) -> dict[str, str]:
+async def workflow_pollers(client: Client, task_queue: str, startup_timeout: float) -> dict[str, str]:
     """Return the `recent_pollers` for workflow tasks, waiting up to the given number of seconds for one to appear."""
-    deadline = time.monotonic() + patience
+    deadline = time.monotonic() + startup_timeout
     while True:
         pollers = await recent_pollers(client, task_queue)
         if pollers or time.monotonic() > deadline:
@@ -127,10 +127,10 @@ async def require_worker(client: Client, settings: Settings, hint: str = "") -> 
     Otherwise return an empty string.
     """
     try:
-        if await workflow_pollers(client, settings.task_queue, settings.patience):
+        if await workflow_pollers(client, settings.task_queue, settings.startup_timeout):
             return ""
     except RPCError as error:
-        if is_not_allowed(error) or error.status.name == "UNIMPLEMENTED":
+        if is_access_denied(error) or error.status.name == "UNIMPLEMENTED":
             return f"cannot check whether a worker is polling {settings.task_queue!r}: {summarize_rpc_error(error)}"
         raise
     raise CommandError(

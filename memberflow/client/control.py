@@ -7,7 +7,7 @@ from temporalio.service import RPCError
 
 from memberflow.client.change_status import ChangeStatus
 from memberflow.client.connect import no_worker_hint
-from memberflow.client.errors import FAILED, STILL_RUNNING, UNAVAILABLE, CommandError, is_no_namespace
+from memberflow.client.errors import FAILED, STILL_RUNNING, UNAVAILABLE, CommandError, is_namespace_not_found
 from memberflow.client.runs import Run
 from memberflow.membership.codes import Code
 from memberflow.membership.failures import Failure
@@ -26,7 +26,7 @@ async def cancel(client: Client, run: Run, requested_by: str) -> None:
         await client.get_workflow_handle(run.workflow_id).cancel(reason=f"cancelled by {requested_by}")
     except RPCError as error:
         # NOT_FOUND means that the change has just finished. The caller learns its outcome from the next status read.
-        if error.status.name != "NOT_FOUND" or is_no_namespace(error):
+        if error.status.name != "NOT_FOUND" or is_namespace_not_found(error):
             raise
 
 
@@ -46,10 +46,10 @@ def _require_open(run: Run) -> None:
 
 def cancel_pending_error(status: ChangeStatus | None) -> CommandError:
     """Return the error for a cancellation that Temporal has recorded but no worker is processing."""
-    if status and status.run.unpause:
+    if status and status.run.unpause_hint:
         message = f"the cancellation is pending because {describe_change(status.run.workflow_id)} is paused in Temporal"
-        return CommandError(STILL_RUNNING, message, status.run.unpause, reason_code=Code.PAUSED)
-    if status and status.run.fails:
+        return CommandError(STILL_RUNNING, message, status.run.unpause_hint, reason_code=Code.PAUSED)
+    if status and status.run.workflow_task_failing:
         change = describe_change(status.run.workflow_id)
         message = f"the cancellation is pending because the workflow task of {change} keeps failing"
         hint = "check the worker logs; if a newer version started this change, run a worker of that version"

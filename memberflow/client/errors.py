@@ -52,7 +52,7 @@ class CommandError(Exception):
         self.reason_code = reason_code
 
 
-def end_process(code: int) -> NoReturn:
+def exit_immediately(code: int) -> NoReturn:
     """
     Exit immediately with this exit code, skipping interpreter shutdown.
 
@@ -71,7 +71,7 @@ def end_process(code: int) -> NoReturn:
     os._exit(code)
 
 
-def command_error(error: Exception) -> CommandError:
+def to_command_error(error: Exception) -> CommandError:
     """Convert any exception to a CommandError. For an unexpected exception, print its traceback first."""
     from temporalio.service import RPCError
 
@@ -93,7 +93,7 @@ def command_error(error: Exception) -> CommandError:
     return CommandError(FAILED, f"unexpected {type(error).__name__}: {error}", hint)
 
 
-def is_no_namespace(error: RPCError) -> bool:
+def is_namespace_not_found(error: RPCError) -> bool:
     """Return whether the namespace does not exist. NOT_FOUND alone can also refer to a workflow or a task queue."""
     from temporalio.api.errordetails.v1 import NamespaceNotFoundFailure
 
@@ -101,7 +101,7 @@ def is_no_namespace(error: RPCError) -> bool:
     return any(detail.Is(NamespaceNotFoundFailure.DESCRIPTOR) for detail in details)
 
 
-def is_not_allowed(error: Exception) -> bool:
+def is_access_denied(error: Exception) -> bool:
     """Return whether Temporal rejected the client as unauthenticated or unauthorized."""
     if status := getattr(error, "status", None):
         return status.name in _ACCESS_DENIED_STATUSES
@@ -143,13 +143,13 @@ def _convert_rpc_error(error: RPCError) -> CommandError:
     from memberflow.settings import read_settings
 
     settings = read_settings()
-    if is_no_namespace(error):
+    if is_namespace_not_found(error):
         return CommandError(
             USAGE,
             f"Temporal at {settings.address} has no namespace {settings.namespace!r}",
             "set TEMPORAL_NAMESPACE to one of the namespaces listed in the Temporal UI",
         )
-    if is_not_allowed(error):
+    if is_access_denied(error):
         return access_denied_error(error)
     if error.status.name in _OUTAGE_STATUSES:
         # The connection succeeded earlier, so the address is correct.

@@ -12,13 +12,19 @@ from temporalio.client import Client, WorkflowFailureError
 from temporalio.service import RPCError
 
 from memberflow.client.change_status import ChangeStatus, read_change_status
-from memberflow.client.errors import UNAVAILABLE, CommandError, describe_outage, is_no_namespace, is_not_allowed
+from memberflow.client.errors import (
+    UNAVAILABLE,
+    CommandError,
+    describe_outage,
+    is_access_denied,
+    is_namespace_not_found,
+)
 from memberflow.client.runs import Handle
 
 # Seconds without a response before Temporal or the workers are reported as unresponsive.
-_SILENCE = 5.0
+_OUTAGE_REPORT_DELAY = 5.0
 # Seconds without a response from Temporal before following fails.
-_GIVE_UP = 60.0
+_OUTAGE_TIMEOUT = 60.0
 
 
 @dataclass(frozen=True)
@@ -47,10 +53,12 @@ async def follow(
             request_count = 1
             try:
                 status = await read_change_status(client, handle, status)
-                last_server_response, request_count = now(), status.calls
+                last_server_response, request_count = now(), status.request_count
                 if status.view or status.end:
                     last_worker_response = last_server_response
-                status = replace(status, silent=last_server_response - last_worker_response > _SILENCE)
+                status = replace(
+                    status, worker_unresponsive=last_server_response - last_worker_response > _OUTAGE_REPORT_DELAY
+                )
                 yield status
                 if status.end:
                     return
@@ -63,7 +71,7 @@ async def follow(
                 return
             # A reset closes the run but not the change, so a finished long poll is replaced by one for the new run.
             # A paused run gets no long poll, because the SDK would retry it about fifty times per second.
-            is_paused = status is not None and bool(status.run.unpause)
+            is_paused = status is not None and bool(status.run.unpause_hint)
             if long_poll and (long_poll.done() or is_paused):
                 long_poll.cancel()
                 long_poll = None
@@ -92,17 +100,17 @@ def describe_interruption(error: RPCError, outage_seconds: float) -> str:
 
     If retrying is pointless, re-raise the error or raise CommandError with UNAVAILABLE.
     """
-    if is_no_namespace(error) or is_not_allowed(error):
+    if is_namespace_not_found(error) or is_access_denied(error):
         raise error
     if error.status.name == "NOT_FOUND":
         raise CommandError(UNAVAILABLE, f"the change no longer exists in Temporal: {error}") from error
-    if outage_seconds > _GIVE_UP:
+    if outage_seconds > _OUTAGE_TIMEOUT:
         raise CommandError(
             UNAVAILABLE,
             f"gave up after {outage_seconds:.0f}s because Temporal {describe_outage(error)}",
             "reattach with `memberflow watch` once Temporal is back; the change resumes automatically",
         ) from error
-    return f"{describe_outage(error)} (retrying)" if outage_seconds > _SILENCE else ""
+    return f"{describe_outage(error)} (retrying)" if outage_seconds > _OUTAGE_REPORT_DELAY else ""
 
 
 async def _wait_until_closed(handle: Handle) -> None:

@@ -21,7 +21,7 @@ from memberflow.client.errors import FAILED, UNAVAILABLE, USAGE, CommandError
 from memberflow.membership.errors import UnknownCluster
 from memberflow.membership.failures import Failure
 from memberflow.membership.reason import Reason
-from memberflow.messages.queues import SOON, fairness_key
+from memberflow.messages.queues import INSPECTION_PRIORITY, fairness_key
 from memberflow.settings import Settings
 
 if TYPE_CHECKING:
@@ -62,7 +62,7 @@ async def run_inspection(
         id=f"memberflow:ask:{workflow}:{uuid4()}",
         task_queue=settings.task_queue,
         run_timeout=_RUN_TIMEOUT,
-        priority=Priority(priority_key=SOON, fairness_key=fairness_key(cluster) or None),
+        priority=Priority(priority_key=INSPECTION_PRIORITY, fairness_key=fairness_key(cluster) or None),
     )
     handle = client.get_workflow_handle(started.id, run_id=started.result_run_id, result_type=load_result_type())
     try:
@@ -119,12 +119,14 @@ async def _delete_workflow(client: Client, handle: WorkflowHandle[Any, Any]) -> 
 
 
 def _convert_failure(failure: WorkflowFailureError) -> CommandError:
-    from memberflow.client.outcomes import CONFIGURATION
+    from memberflow.client.outcomes import CONFIGURATION_FAILURES
 
     error = failure.cause
     if not isinstance(error, ApplicationError):
         hint = "check that a worker is running"
         return CommandError(UNAVAILABLE, f"no worker responded: {error}", hint, reason_code=Failure.NO_WORKER)
     reason = Reason(error.message, str(error.details[0]) if error.details else "", error.type or "")
-    exit_code = USAGE if reason.code in CONFIGURATION else UNAVAILABLE if reason.code == Failure.NO_WORKER else FAILED
+    exit_code = (
+        USAGE if reason.code in CONFIGURATION_FAILURES else UNAVAILABLE if reason.code == Failure.NO_WORKER else FAILED
+    )
     return CommandError(exit_code, str(reason), reason.hint, reason_code=reason.code)

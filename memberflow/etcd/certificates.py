@@ -19,8 +19,8 @@ from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat,
 from cryptography.x509.oid import ExtendedKeyUsageOID
 
 from memberflow.membership.codes import Code
-from memberflow.membership.credentials import WARN_DAYS, Credentials, FileReport, open_to_others
-from memberflow.membership.etcd import Access
+from memberflow.membership.credentials import EXPIRY_WARNING_DAYS, Credentials, FileReport, check_file_permissions
+from memberflow.membership.etcd import ConnectionConfig
 from memberflow.membership.reason import Reason
 
 E = TypeVar("E", bound=x509.ExtensionType)
@@ -30,21 +30,21 @@ class _UnusableFile(Exception):
     """The file cannot be used, for the reason in the message."""
 
 
-def inspect_credentials(access: Access, now: datetime | None = None) -> Credentials:
+def inspect_credentials(access: ConnectionConfig, now: datetime | None = None) -> Credentials:
     """Return a report on each of a cluster's files, and the risks in its configuration. Never raises."""
     return Credentials(inspect_files(access, now), access_warnings(access))
 
 
 def describe_expiry(der: bytes, now: datetime | None = None) -> str | None:
-    """Return "expired on DATE" or "expires on DATE" for a DER certificate, or None if over WARN_DAYS remain."""
+    """Return "expired on DATE" or "expires on DATE" for a DER certificate, or None if over EXPIRY_WARNING_DAYS remain."""
     certificate = x509.load_der_x509_certificate(der)
     days = _days_left(certificate, now or datetime.now(UTC))
-    if days > WARN_DAYS:
+    if days > EXPIRY_WARNING_DAYS:
         return None
     return f"{'expired' if days <= 0 else 'expires'} on {certificate.not_valid_after_utc:%Y-%m-%d}"
 
 
-def inspect_files(access: Access, now: datetime | None = None) -> tuple[FileReport, ...]:
+def inspect_files(access: ConnectionConfig, now: datetime | None = None) -> tuple[FileReport, ...]:
     """Return a report on each configured file, in the order ca, cert, key, password_file. Never raises."""
     now = now or datetime.now(UTC)
     inspectors: dict[str, tuple[Path | None, Callable[[Path], FileReport]]] = {
@@ -56,7 +56,7 @@ def inspect_files(access: Access, now: datetime | None = None) -> tuple[FileRepo
     return tuple(_report(key, path, inspect) for key, (path, inspect) in inspectors.items() if path is not None)
 
 
-def access_warnings(access: Access) -> tuple[Reason, ...]:
+def access_warnings(access: ConnectionConfig) -> tuple[Reason, ...]:
     """Return the risks in a cluster's configuration that do not concern a particular file."""
     if access.username is None or all(url.startswith("https://") for url in access.endpoints):
         return ()
@@ -129,7 +129,7 @@ def _inspect_key(path: Path, cert: Path | None) -> FileReport:
         ) from None
     except (ValueError, UnsupportedAlgorithm):
         raise _UnusableFile("is not a private key in PEM format") from None
-    report = FileReport("", path).warned(open_to_others(path, path.stat().st_mode))
+    report = FileReport("", path).warned(check_file_permissions(path, path.stat().st_mode))
     try:
         cert_key = _load_certificates(cert)[0].public_key() if cert else key.public_key()
     except (OSError, _UnusableFile, ValueError, UnsupportedAlgorithm):
@@ -146,7 +146,7 @@ def _inspect_password(path: Path) -> FileReport:
     except UnicodeDecodeError:
         raise _UnusableFile("is not UTF-8") from None
     problem = "is empty" if empty else ""
-    return FileReport("", path, problem=problem).warned(open_to_others(path, path.stat().st_mode))
+    return FileReport("", path, problem=problem).warned(check_file_permissions(path, path.stat().st_mode))
 
 
 def _load_certificates(path: Path) -> list[x509.Certificate]:
@@ -165,7 +165,7 @@ def _inspect_validity(path: Path, certificate: x509.Certificate, now: datetime) 
         return replace(report, problem=f"{subject} expired on {end:%Y-%m-%d}")
     if start > now:
         return replace(report, problem=f"{subject} is not valid before {start:%Y-%m-%d %H:%M} UTC; check the clock")
-    warning = f"{subject} expires soon, on {end:%Y-%m-%d}" if days <= WARN_DAYS else ""
+    warning = f"{subject} expires soon, on {end:%Y-%m-%d}" if days <= EXPIRY_WARNING_DAYS else ""
     return report.warned(warning, code=Code.CERTIFICATE_EXPIRING)
 
 

@@ -19,7 +19,7 @@ from urllib.parse import urlsplit
 
 from memberflow.etcd import stubs
 from memberflow.membership.errors import InvalidConfiguration
-from memberflow.membership.etcd import Access
+from memberflow.membership.etcd import ConnectionConfig
 from memberflow.membership.etcd_errors import EtcdError, Kind
 from memberflow.threads import in_background
 
@@ -62,7 +62,7 @@ class Connection:
     certificate files.
     """
 
-    def __init__(self, url: str, access: Access) -> None:
+    def __init__(self, url: str, access: ConnectionConfig) -> None:
         try:
             host, port = host_and_port(url)
         except ValueError as error:
@@ -82,10 +82,10 @@ class Connection:
         stub_classes = (generated.ClusterStub, generated.MaintenanceStub, generated.AuthStub)
         services = (stub_class(client.channel) for stub_class in stub_classes)
         #: The RPCs of etcd's Cluster, Maintenance and Auth services, by name.
-        self.calls: dict[str, Any] = {name: method for service in services for name, method in vars(service).items()}
+        self.methods: dict[str, Any] = {name: method for service in services for name, method in vars(service).items()}
 
 
-def get(url: str, path: str, context: ssl.SSLContext | None, timeout: float) -> tuple[Message, bytes]:
+def http_get(url: str, path: str, context: ssl.SSLContext | None, timeout: float) -> tuple[Message, bytes]:
     """
     Send an HTTP GET for `path` to an endpoint within `timeout` seconds in total, and return the headers and body.
 
@@ -155,7 +155,7 @@ def host_and_port(url: str) -> tuple[str, int]:
     return parts.hostname, parts.port
 
 
-def tls_context(access: Access) -> ssl.SSLContext:
+def tls_context(access: ConnectionConfig) -> ssl.SSLContext:
     """Build a TLS context from a cluster's files. Raises InvalidConfiguration, naming the unusable file."""
     try:
         context = ssl.create_default_context(cafile=access.ca)

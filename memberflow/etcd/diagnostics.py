@@ -18,10 +18,10 @@ from cryptography import x509
 from cryptography.hazmat.primitives.asymmetric import ec
 
 from memberflow.etcd.certificates import format_name, inspect_files, issuer_mismatch, subject_alt_names
-from memberflow.etcd.connection import Connection, describe_error, fetch_certificate, get, tls_context
+from memberflow.etcd.connection import Connection, describe_error, fetch_certificate, http_get, tls_context
 from memberflow.etcd.errors import ConnectTimeout
 from memberflow.membership.errors import InvalidConfiguration
-from memberflow.membership.etcd import Access
+from memberflow.membership.etcd import ConnectionConfig
 from memberflow.membership.etcd_errors import EtcdError, Kind, has_kind
 
 # OpenSSL's certificate verification error codes (X509_V_ERR_*).
@@ -49,7 +49,7 @@ _SELF_EXPLANATORY = (
 _EXPECTS_TLS = "the endpoint expects TLS; use https://"
 
 
-def check_certificate(connection: Connection, access: Access, timeout: float) -> EtcdError | None:
+def check_certificate(connection: Connection, access: ConnectionConfig, timeout: float) -> EtcdError | None:
     """
     Verify an endpoint's certificate. Return the error, or None if it is valid or the endpoint does not use TLS.
 
@@ -68,7 +68,7 @@ def check_certificate(connection: Connection, access: Access, timeout: float) ->
     return None
 
 
-def diagnose(error: EtcdError, access: Access, timeout: float) -> EtcdError:
+def diagnose(error: EtcdError, access: ConnectionConfig, timeout: float) -> EtcdError:
     """Return `error` with its root cause as the message, or unchanged if none is found within `timeout` seconds."""
     url = error.endpoint
     try:
@@ -86,12 +86,12 @@ def needs_diagnosis(result: object) -> TypeGuard[EtcdError]:
     return bool(result.code) and not any(fragment in result.message for fragment in _SELF_EXPLANATORY)
 
 
-def _endpoint_cause(url: str, context: ssl.SSLContext | None, access: Access, timeout: float) -> str | None:
+def _endpoint_cause(url: str, context: ssl.SSLContext | None, access: ConnectionConfig, timeout: float) -> str | None:
     deadline = time.monotonic() + timeout
     try:
-        if b"HTTPS server" in get(url, "/version", context, timeout)[1]:
+        if b"HTTPS server" in http_get(url, "/version", context, timeout)[1]:
             return _EXPECTS_TLS
-        headers, _ = get(url, "/members", context, deadline - time.monotonic())
+        headers, _ = http_get(url, "/members", context, deadline - time.monotonic())
     except (OSError, HTTPException) as error:
         return _tls_cause(url, access, error, deadline - time.monotonic())
     if "X-Etcd-Cluster-ID" in headers:
@@ -99,7 +99,7 @@ def _endpoint_cause(url: str, context: ssl.SSLContext | None, access: Access, ti
     return _key_cause(url, deadline - time.monotonic()) if context else None
 
 
-def _tls_cause(url: str, access: Access, error: Exception, timeout: float) -> str | None:
+def _tls_cause(url: str, access: ConnectionConfig, error: Exception, timeout: float) -> str | None:
     """Explain why a TLS or HTTP probe failed. Return None if there is nothing to add to `error`."""
     if url.startswith("http://"):
         return _EXPECTS_TLS if not isinstance(error, TimeoutError) and peek_certificate(url, timeout) else None
@@ -107,7 +107,7 @@ def _tls_cause(url: str, access: Access, error: Exception, timeout: float) -> st
         return _certificate_cause(url, access, error, timeout)
     if isinstance(error, ssl.SSLError) and not (error.reason and "ALERT" in error.reason):
         with suppress(OSError, HTTPException):
-            get(url, "/version", None, timeout)
+            http_get(url, "/version", None, timeout)
             return "the endpoint does not use TLS; use http://"
         return f"the TLS handshake failed ({describe_error(error)})"
     if isinstance(error, (ssl.SSLError, ConnectionError)) and not isinstance(error, ConnectionRefusedError):
@@ -116,7 +116,7 @@ def _tls_cause(url: str, access: Access, error: Exception, timeout: float) -> st
     return None
 
 
-def _certificate_cause(url: str, access: Access, error: ssl.SSLCertVerificationError, timeout: float) -> str:
+def _certificate_cause(url: str, access: ConnectionConfig, error: ssl.SSLCertVerificationError, timeout: float) -> str:
     presented = peek_certificate(url, timeout)
     if presented is None:
         return f"the server certificate failed verification ({describe_error(error)})"
@@ -146,7 +146,7 @@ def _key_cause(url: str, timeout: float) -> str | None:
     return f"gRPC does not support the server certificate's key type {key_type}; use RSA, P-256 or P-384"
 
 
-def _client_cause(access: Access, error: Exception) -> str:
+def _client_cause(access: ConnectionConfig, error: Exception) -> str:
     """Explain a handshake that the server rejected. The cause is nearly always the client certificate."""
     if access.cert is None:
         return "the server requires a client certificate; set cert and key for this cluster in the clusters file"

@@ -10,16 +10,16 @@ import dns.exception
 import dns.resolver
 
 from memberflow.membership.errors import ClusterUnreachable
-from memberflow.membership.names import find_address
+from memberflow.membership.names import try_parse_url
 
 # The timeout of one DNS lookup, and how long its result is cached, in seconds.
-DEADLINE = 2.0
+LOOKUP_TIMEOUT = 2.0
 CACHE_TTL = 60.0
 
 _log = logging.getLogger("memberflow.clusters")
 
 
-class Undiscovered(ClusterUnreachable):
+class DiscoveryFailed(ClusterUnreachable):
     """DNS returned no endpoints for the cluster."""
 
     hint = "check the records with `dig SRV _etcd-client._tcp.DOMAIN` (use _etcd-client-ssl if `ca` is set)"
@@ -39,7 +39,7 @@ class Discovery:
         self._cache: dict[str, tuple[float, tuple[str, ...]]] = {}
 
     def find(self, domain: str, *, tls: bool) -> tuple[str, ...]:
-        """Return the client URLs in priority order. Raises Undiscovered if the lookup fails and nothing is cached."""
+        """Return the client URLs in priority order. Raises DiscoveryFailed if the lookup fails and nothing is cached."""
         service, scheme = ("_etcd-client-ssl", "https") if tls else ("_etcd-client", "http")
         name = f"{service}._tcp.{domain}"
         queried_at, urls = self._cache.get(name, (float("-inf"), ()))
@@ -47,7 +47,7 @@ class Discovery:
             return urls
         try:
             urls = self._lookup(name, scheme)
-        except Undiscovered as error:
+        except DiscoveryFailed as error:
             if not urls:
                 raise
             _log.error("using cached endpoints %s: %s", ", ".join(urls), error)
@@ -56,15 +56,15 @@ class Discovery:
 
     def _lookup(self, name: str, scheme: str) -> tuple[str, ...]:
         try:
-            response = self._resolver().resolve(name, "SRV", lifetime=DEADLINE, search=False)
+            response = self._resolver().resolve(name, "SRV", lifetime=LOOKUP_TIMEOUT, search=False)
         except dns.exception.DNSException as error:
             cause = str(error).partition("\n")[0] or type(error).__name__
-            raise Undiscovered(f"cannot resolve the SRV record {name} (discovery_srv): {cause}") from None
+            raise DiscoveryFailed(f"cannot resolve the SRV record {name} (discovery_srv): {cause}") from None
         records = sorted(response, key=lambda record: (record.priority, -record.weight, record.target.to_text()))
         hosts = [(record.target.to_text(omit_final_dot=True), record.port) for record in records]
         # A target of "." means that the service is not available (RFC 2782).
-        addresses = (find_address(f"{scheme}://{host}:{port}") for host, port in hosts)
+        addresses = (try_parse_url(f"{scheme}://{host}:{port}") for host, port in hosts)
         urls = tuple(dict.fromkeys(str(address) for address in addresses if address))
         if not urls:
-            raise Undiscovered(f"the SRV record {name} (discovery_srv) has no valid host and port")
+            raise DiscoveryFailed(f"the SRV record {name} (discovery_srv) has no valid host and port")
         return urls

@@ -29,7 +29,7 @@ def is_timeout(result: object) -> bool:
     return isinstance(result, ConnectTimeout) or has_kind(result, Kind.DeadlineExceeded)
 
 
-def read_error(code: grpc.StatusCode, text: str, endpoint: str) -> EtcdError:
+def classify_error(code: grpc.StatusCode, text: str, endpoint: str) -> EtcdError:
     """
     Return the EtcdError for a gRPC status code and message. Never raises.
 
@@ -45,6 +45,6 @@ def read_error(code: grpc.StatusCode, text: str, endpoint: str) -> EtcdError:
 
 def from_rpc(error: grpc.RpcError, endpoint: str) -> EtcdError:
     """Return the EtcdError for a failed request, with the gRPC error as its cause."""
-    etcd_error = read_error(error.code(), error.details() or "", endpoint)
+    etcd_error = classify_error(error.code(), error.details() or "", endpoint)
     etcd_error.__cause__ = error
     return etcd_error

@@ -11,7 +11,7 @@ from email.utils import parsedate_to_datetime
 from typing import Any
 
 from memberflow.etcd.stubs import rpc_pb2
-from memberflow.membership.errors import Contradicted, MemberflowError, WrongCluster
+from memberflow.membership.errors import MemberflowError, RaftTermConflict, WrongCluster
 from memberflow.membership.model import Alarm, Member, MemberStatus, RaftProgress
 from memberflow.membership.verdicts import quorum
 
@@ -79,7 +79,7 @@ def read_progress(page: bytes) -> dict[str, RaftProgress]:
         return {}
 
 
-def read_peer_list(page: bytes) -> frozenset[str]:
+def read_peer_member_ids(page: bytes) -> frozenset[str]:
     """Parse the member IDs from `/members` on a peer URL. Return an empty set for any other content."""
     try:
         return frozenset(hex_id(_uint64(row["id"])) for row in json.loads(page))
@@ -115,7 +115,7 @@ def read_quota(page: bytes) -> int:
     return int(float(match[1])) if match else 0
 
 
-def read_age(page: bytes, date: str) -> float | None:
+def read_uptime(page: bytes, date: str) -> float | None:
     """
     Return a member's uptime in seconds, from `/metrics` and that response's `Date` header. None if either is missing.
 
@@ -161,23 +161,23 @@ def agree_on_leader(statuses: Iterable[MemberStatus]) -> tuple[str, int]:
     return leader, term
 
 
-def refuted(statuses: Mapping[str, MemberStatus], voters: int) -> dict[str, Contradicted]:
+def find_refuted_terms(statuses: Mapping[str, MemberStatus], voters: int) -> dict[str, RaftTermConflict]:
     """
     Return an error, by URL, for each voter that reports a term which the other voters refute.
 
     A leader's term requires the votes of a quorum, so it is impossible while too many voters are at earlier terms.
     `voters` is the total number of voters.
     """
-    errors: dict[str, Contradicted] = {}
+    errors: dict[str, RaftTermConflict] = {}
     for status in statuses.values():
         behind = sum(other.term < status.term for other in statuses.values())
         if voters - behind < quorum(voters):
             message = f"reports raft term {status.term}, but {behind} of {voters} voters are at earlier terms"
-            errors |= {url: Contradicted(f"{url} {message}") for url in status.urls}
+            errors |= {url: RaftTermConflict(f"{url} {message}") for url in status.urls}
     return errors
 
 
-def common_list(lists: Mapping[str, tuple[str, tuple[Member, ...]]]) -> tuple[Member, ...]:
+def majority_member_list(lists: Mapping[str, tuple[str, tuple[Member, ...]]]) -> tuple[Member, ...]:
     """Return the member list that most voters report, or the first on a tie. See `agree_on_members` for `lists`."""
     by_voter = dict(lists.values())
     counts = Counter(frozenset(_comparable(members)) for members in by_voter.values())
@@ -185,7 +185,9 @@ def common_list(lists: Mapping[str, tuple[str, tuple[Member, ...]]]) -> tuple[Me
 
 
 def agree_on_members(
-    lists: Mapping[str, tuple[str, tuple[Member, ...]]], left: Collection[str] = (), united: Collection[str] = ()
+    lists: Mapping[str, tuple[str, tuple[Member, ...]]],
+    zombie_ids: Collection[str] = (),
+    same_leader_ids: Collection[str] = (),
 ) -> tuple[tuple[Member, ...], tuple[str, ...]]:
     """
     Return the first member list (the leader's, if it responded), and a description of each list that differs.
@@ -195,16 +197,16 @@ def agree_on_members(
     `same_leader_ids` follow the same leader, so they belong to one cluster however much their lists differ.
     """
     (_, members), *_ = lists.values()
-    reference = _comparable(members, left)
+    reference = _comparable(members, zombie_ids)
     list_conflicts = [
         _describe_split_cluster(other)
         # Members change one at a time, so lists of the same cluster differ by at most one member.
-        if len({m.id for m in other} ^ {m.id for m in members}) > 1 and member_id not in united
-        else f"{member_id} lists {', '.join(sorted(_comparable(other, left) ^ reference))}"
+        if len({m.id for m in other} ^ {m.id for m in members}) > 1 and member_id not in same_leader_ids
+        else f"{member_id} lists {', '.join(sorted(_comparable(other, zombie_ids) ^ reference))}"
         for member_id, other in lists.values()
-        if _comparable(other, left) != reference
+        if _comparable(other, zombie_ids) != reference
     ]
-    return tuple(replace(m, is_zombie=m.id in left) for m in members), tuple(sorted(set(list_conflicts)))
+    return tuple(replace(m, is_zombie=m.id in zombie_ids) for m in members), tuple(sorted(set(list_conflicts)))
 
 
 def _describe_split_cluster(members: tuple[Member, ...]) -> str:
@@ -261,7 +263,7 @@ def _mixed_clusters_error(cluster_by_url: Mapping[str, int]) -> WrongCluster:
     return error
 
 
-def of_cluster(responses: Mapping[str, Any], cluster_id: int) -> dict[str, Any]:
+def reject_other_clusters(responses: Mapping[str, Any], cluster_id: int) -> dict[str, Any]:
     """Replace each response from another cluster with a WrongCluster error, so that it is never used as evidence."""
     return {
         url: WrongCluster(_describe_wrong_cluster(url, response.header.cluster_id))
@@ -277,7 +279,7 @@ def _describe_wrong_cluster(url: str, cluster_id: int) -> str:
     return f"{url} belongs to cluster {cluster_id:x}"
 
 
-def identify(
+def match_statuses_to_members(
     members: tuple[Member, ...], responses: Mapping[str, Any], avoid: Collection[str]
 ) -> tuple[dict[str, MemberStatus], dict[str, str]]:
     """

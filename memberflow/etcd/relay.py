@@ -62,13 +62,13 @@ class Relay(grpc.GenericRpcHandler):
         path: str = details.method
         if path.endswith(_STREAMING_METHODS):
             return grpc.stream_stream_rpc_method_handler(partial(self._stream, path))
-        return grpc.unary_unary_rpc_method_handler(partial(self.answer, path))
+        return grpc.unary_unary_rpc_method_handler(partial(self.handle_unary, path))
 
-    def admits(self, head: bytes) -> bool:
+    def allows_http(self, head: bytes) -> bool:
         """Return whether to forward a plain HTTP connection, given the first bytes of its request."""
         return True
 
-    def answer(self, path: str, request: bytes, context: Any) -> bytes:
+    def handle_unary(self, path: str, request: bytes, context: Any) -> bytes:
         """Forward a unary request and return the response. An error from the member is passed on to the client."""
         code, message, response = self.forward(path, request, context)
         if code is not grpc.StatusCode.OK:
@@ -76,16 +76,16 @@ class Relay(grpc.GenericRpcHandler):
         return response
 
     def forward(
-        self, path: str, request: bytes, context: Any, *, forgets: bool = False
+        self, path: str, request: bytes, context: Any, *, ignore_cancellation: bool = False
     ) -> tuple[grpc.StatusCode, str, bytes]:
         """
         Send a request to the member. Return the status code, the status message, and the response if the code is OK.
 
         With `ignore_cancellation`, the member never learns that the client gave up, as if the client's machine froze.
         """
-        timeout = None if forgets else context.time_remaining()
-        future = self._channel.unary_unary(path).future(request, timeout=timeout, metadata=metadata_of(context))
-        if not forgets:
+        timeout = None if ignore_cancellation else context.time_remaining()
+        future = self._channel.unary_unary(path).future(request, timeout=timeout, metadata=forwarded_metadata(context))
+        if not ignore_cancellation:
             context.add_callback(future.cancel)
         try:
             return grpc.StatusCode.OK, "", future.result()
@@ -95,7 +95,7 @@ class Relay(grpc.GenericRpcHandler):
             return grpc.StatusCode.CANCELLED, "cancelled by the client", b""
 
     def _stream(self, path: str, requests: Iterator[bytes], context: Any) -> Iterator[bytes]:
-        forwarded = self._channel.stream_stream(path)(requests, metadata=metadata_of(context))
+        forwarded = self._channel.stream_stream(path)(requests, metadata=forwarded_metadata(context))
         context.add_callback(forwarded.cancel)
         try:
             yield from forwarded
@@ -103,7 +103,7 @@ class Relay(grpc.GenericRpcHandler):
             context.abort(error.code(), error.details() or "")
 
 
-def metadata_of(context: Any) -> list[tuple[str, str | bytes]]:
+def forwarded_metadata(context: Any) -> list[tuple[str, str | bytes]]:
     """Return the request metadata that is forwarded to the member."""
     return [(k, v) for k, v in context.invocation_metadata() or () if k in ("token", "authorization", "hasleader")]
 
@@ -115,14 +115,14 @@ class ResponseDropper(Relay):
     method: str
     has_dropped: bool = False
 
-    def answer(self, path: str, request: bytes, context: Any) -> bytes:
+    def handle_unary(self, path: str, request: bytes, context: Any) -> bytes:
         if not path.endswith(f"/{self.method}"):
-            return super().answer(path, request, context)
+            return super().handle_unary(path, request, context)
         drop, self.has_dropped = not self.has_dropped, True
         sys.stdout.write("lost\n" if drop else "passed\n")  # a single write, because requests are concurrent
         sys.stdout.flush()
         if not drop:
-            return super().answer(path, request, context)
+            return super().handle_unary(path, request, context)
         client_done = Event()
         context.add_callback(client_done.set)
         self.forward(path, request, context)
@@ -165,7 +165,7 @@ class _ConnectionHandler(BaseRequestHandler):
         self.server.open_sockets.add(client)
         try:
             is_grpc = client.recv(3, socket.MSG_PEEK | socket.MSG_WAITALL) == b"PRI"
-            if not is_grpc and not relay.admits(client.recv(4096, socket.MSG_PEEK)):
+            if not is_grpc and not relay.allows_http(client.recv(4096, socket.MSG_PEEK)):
                 return
             with socket.create_connection(
                 ("127.0.0.1", self.server.grpc_port if is_grpc else relay.upstream)

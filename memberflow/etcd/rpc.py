@@ -17,13 +17,13 @@ from typing import Any, NamedTuple, TypeVar
 
 import grpc
 
-from memberflow.etcd.connection import IDLE_TIMEOUT, Connection, get
+from memberflow.etcd.connection import IDLE_TIMEOUT, Connection, http_get
 from memberflow.etcd.diagnostics import DIAGNOSIS_DEADLINE, check_certificate, diagnose, needs_diagnosis
 from memberflow.etcd.errors import from_rpc
 from memberflow.etcd.stubs import rpc_pb2
 from memberflow.membership.errors import InvalidConfiguration, MemberflowError
-from memberflow.membership.etcd import Access
-from memberflow.membership.etcd_errors import NO_ACCESS, EtcdError, Kind, has_kind
+from memberflow.membership.etcd import ConnectionConfig
+from memberflow.membership.etcd_errors import AUTH_ERRORS, EtcdError, Kind, has_kind
 
 # A cluster has a handful of members. A list of thousands is bogus, and must not cause that many connections.
 MAX_URLS = 64
@@ -74,7 +74,7 @@ class Page(NamedTuple):
 class RpcClient:
     """The connections and the auth token of one cluster. Thread-safe."""
 
-    def __init__(self, access: Access) -> None:
+    def __init__(self, access: ConnectionConfig) -> None:
         self._access = access
         self._connections: dict[str, Connection] = {}
         self._renew_lock = Lock()
@@ -164,7 +164,7 @@ class RpcClient:
         is_local = method == "Status" or not getattr(request, "linearizable", True)
         metadata = [] if is_local else [("hasleader", "true")]
         metadata += self._token_metadata(connection.url)
-        return connection.calls[method].future(request, timeout=max(0.0, timeout), metadata=metadata)
+        return connection.methods[method].future(request, timeout=max(0.0, timeout), metadata=metadata)
 
     def _result(self, url: str, future: Any) -> Any | MemberflowError:
         if isinstance(future, MemberflowError):
@@ -183,7 +183,7 @@ class RpcClient:
     def page(self, url: str, path: str, timeout: float) -> Page:
         """GET `path` from an endpoint over HTTP, without a token. Return an empty Page on failure."""
         try:
-            headers, body = get(url, path, self._connection(url, timeout).context, timeout)
+            headers, body = http_get(url, path, self._connection(url, timeout).context, timeout)
             return Page(body, headers["Date"] or "")
         except (OSError, HTTPException, MemberflowError):
             return Page()
@@ -250,7 +250,7 @@ class RpcClient:
         failure = self._renew(used_token, candidates) if responsive else None
         if failure is None:
             return {}
-        is_permanent = has_kind(failure, *NO_ACCESS) or isinstance(failure, InvalidConfiguration)
+        is_permanent = has_kind(failure, *AUTH_ERRORS) or isinstance(failure, InvalidConfiguration)
         return dict.fromkeys(responsive if is_permanent else rejected, failure)
 
     def _renew(self, used_token: Token | None, urls: Iterable[str]) -> MemberflowError | None:
@@ -281,7 +281,7 @@ class RpcClient:
         request = rpc_pb2.AuthenticateRequest(name=self._access.username, password=password)
         connection = self._connection(url, AUTH_DEADLINE)
         try:
-            response = connection.calls["Authenticate"](
+            response = connection.methods["Authenticate"](
                 request, timeout=AUTH_DEADLINE, metadata=[("hasleader", "true")]
             )
             return str(response.token)

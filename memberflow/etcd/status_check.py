@@ -17,12 +17,12 @@ from memberflow.etcd.errors import is_timeout
 from memberflow.etcd.rpc import MAX_URLS, Responses
 from memberflow.etcd.stubs import rpc_pb2
 from memberflow.membership.errors import ClusterUnreachable, InvalidConfiguration, MemberflowError
-from memberflow.membership.etcd_errors import NO_ACCESS, Kind, has_kind
+from memberflow.membership.etcd_errors import AUTH_ERRORS, Kind, has_kind
 from memberflow.membership.model import ClusterStatus, Member
 from memberflow.membership.quorum_loss import quorum_loss_error
 
 # The timeout of each request, in seconds. Without quorum, a linearizable read would hang until etcd's own 7 s timeout.
-DEADLINE = 2.0
+REQUEST_TIMEOUT = 2.0
 
 STATUS_REQUEST = rpc_pb2.StatusRequest()
 LINEARIZABLE_LIST_REQUEST = rpc_pb2.MemberListRequest(linearizable=True)
@@ -94,7 +94,7 @@ class StatusCheck:
             list_errors = self._read_lists(self._record_statuses(self._query(known_urls, "Status", STATUS_REQUEST)))
         if not self._lists:
             raise self._explain_failure(list_errors)
-        members = parsing.common_list(self._member_lists())
+        members = parsing.majority_member_list(self._member_lists())
         # Learners are queried (again) in this round, so that their status is always newer than the leader's.
         eligible = [m for m in members if m.id not in avoid and m.id not in zombie_ids]
         pending = {url: m for m in eligible for url in m.client_urls if m.is_learner or url not in known_urls}
@@ -144,35 +144,39 @@ class StatusCheck:
         )
 
     def _query(self, urls: Iterable[str], method: str, request: Any) -> Responses:
-        return self._read(urls, method, request, max(0.0, min(DEADLINE, self._deadline - time.monotonic())))
+        return self._read(urls, method, request, max(0.0, min(REQUEST_TIMEOUT, self._deadline - time.monotonic())))
 
     def _record_statuses(self, statuses: Responses) -> list[str]:
         """Record Status responses, and return the URLs of those that came from voters."""
-        responses = parsing.of_cluster(statuses, self.cluster_id)
+        responses = parsing.reject_other_clusters(statuses, self.cluster_id)
         self._status_responses |= responses
         return [url for url, response in successful(responses).items() if not response.isLearner]
 
     def _read_lists(self, urls: Iterable[str]) -> Responses:
         """Read a linearizable member list from each of these voters. Return the errors by URL."""
-        lists = parsing.of_cluster(self._query(urls, "MemberList", LINEARIZABLE_LIST_REQUEST), self.cluster_id)
+        lists = parsing.reject_other_clusters(
+            self._query(urls, "MemberList", LINEARIZABLE_LIST_REQUEST), self.cluster_id
+        )
         self._lists |= successful(lists)
         return {url: error for url, error in lists.items() if isinstance(error, MemberflowError)}
 
     def _explain_failure(self, list_errors: Responses) -> MemberflowError:
         """Explain why no member list was read: a permanent error, else quorum loss, else every endpoint's error."""
         for result in (*self._status_responses.values(), *list_errors.values()):
-            if has_kind(result, *NO_ACCESS) or isinstance(result, InvalidConfiguration):
+            if has_kind(result, *AUTH_ERRORS) or isinstance(result, InvalidConfiguration):
                 return result
         no_quorum_urls = [
             url for url, error in list_errors.items() if has_kind(error, Kind.DeadlineExceeded, Kind.NoLeader)
         ]
         if local_lists := successful(
-            parsing.of_cluster(self._query(no_quorum_urls, "MemberList", LOCAL_LIST_REQUEST), self.cluster_id)
+            parsing.reject_other_clusters(
+                self._query(no_quorum_urls, "MemberList", LOCAL_LIST_REQUEST), self.cluster_id
+            )
         ):
             members = parsing.read_members(next(iter(local_lists.values())))
             urls = [url for m in members for url in m.client_urls if url not in self._status_responses]
             self._record_statuses(self._query(urls[:MAX_URLS], "Status", STATUS_REQUEST))
-            _, unresponsive = parsing.identify(members, self._status_responses, self._avoid)
+            _, unresponsive = parsing.match_statuses_to_members(members, self._status_responses, self._avoid)
             if error := quorum_loss_error(members, unresponsive):
                 return error
         causes = [
@@ -195,11 +199,11 @@ class StatusCheck:
     def _evaluate(self) -> None:
         """Determine the leader, the member list and each member's status, discarding responses with a refuted term."""
         lists = self._member_lists()
-        majority_list = parsing.common_list(lists)
+        majority_list = parsing.majority_member_list(lists)
         voters = {m.id for m in majority_list if not m.is_learner}
-        statuses, _ = parsing.identify(majority_list, self._status_responses, self._avoid)
+        statuses, _ = parsing.match_statuses_to_members(majority_list, self._status_responses, self._avoid)
         voter_statuses = {member_id: status for member_id, status in statuses.items() if member_id in voters}
-        for url, error in parsing.refuted(voter_statuses, len(voters)).items():
+        for url, error in parsing.find_refuted_terms(voter_statuses, len(voters)).items():
             self._status_responses[url] = error
             self._lists.pop(url, None)
         if not self._lists:
@@ -215,7 +219,9 @@ class StatusCheck:
         ranked = sorted(lists.items(), key=lambda item: (item[0] not in self._lists, item[1][0] != self.leader))
         self._ranked_lists = dict(ranked)
         self.members = ranked[0][1][1]
-        self.statuses, self.unresponsive = parsing.identify(self.members, self._status_responses, self._avoid)
+        self.statuses, self.unresponsive = parsing.match_statuses_to_members(
+            self.members, self._status_responses, self._avoid
+        )
 
     def _member_lists(self) -> dict[str, tuple[str, tuple[Member, ...]]]:
         """Return, for each URL, the ID of the member that responded and its member list."""

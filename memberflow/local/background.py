@@ -33,20 +33,20 @@ _CONNECT_TIMEOUT = 10
 _MIN_FREE_BYTES = 5_000_000
 
 
-class Background:
+class SupervisorConnection:
     """A command's connection to the supervisor."""
 
     def __init__(self, directory: Path, connection: socket.socket, info: dict[str, Any]) -> None:
-        self.folder = directory
+        self.directory = directory
         self.connection = connection
         #: The supervisor's process ID, its addresses, and the options with which it was started.
         self.info = info
 
-    def use(self) -> None:
+    def export_address(self) -> None:
         """Point this process at the local Temporal dev server by setting TEMPORAL_ADDRESS."""
         os.environ["TEMPORAL_ADDRESS"] = self.info["address"]
 
-    def keep(self) -> None:
+    def keep_running(self) -> None:
         """Disable the idle timeout, so that everything runs until `memberflow down`."""
         self.connection.sendall(b"keep")
 
@@ -61,10 +61,10 @@ class Background:
         """Kill all processes immediately, without regard for their data."""
         with suppress(ProcessLookupError):
             os.kill(self.info["pid"], signal.SIGKILL)
-        with (self.folder / "up.lock").open() as lock:
+        with (self.directory / "up.lock").open() as lock:
             fcntl.flock(lock, fcntl.LOCK_EX)  # released when the last process exits
 
-    def end(self) -> CommandError | None:
+    def exit_reason(self) -> CommandError | None:
         """Return why the supervisor exited, or None while it is running. The exit code is DONE after a clean stop."""
         try:
             return _parse_error(self.connection.recv(65536, socket.MSG_PEEK | socket.MSG_DONTWAIT))
@@ -74,7 +74,7 @@ class Background:
             return _parse_error(b"")
 
 
-def find(directory: Path) -> Background | None:
+def find(directory: Path) -> SupervisorConnection | None:
     """Connect to the supervisor for this state directory. Return None if none is running."""
     connection = socket.socket(socket.AF_UNIX)
     connection.settimeout(_CONNECT_TIMEOUT)
@@ -82,7 +82,7 @@ def find(directory: Path) -> Background | None:
         connection.connect(str(directory / "up.sock"))
         if info := connection.makefile("rb").readline():
             connection.settimeout(None)
-            return Background(directory, connection, json.loads(info))
+            return SupervisorConnection(directory, connection, json.loads(info))
     connection.close()
     return None
 
@@ -93,21 +93,21 @@ def start(
     port: int | None = None,
     ui_port: int | None = None,
     idle: float = IDLE_TIMEOUT,
-) -> Background:
+) -> SupervisorConnection:
     """
     Connect to the supervisor for this state directory, starting one if necessary.
 
     If `port` is given, Temporal also listens there, for every user of the machine. If `ui_port` is None, any free port
     may be used. `idle` is the idle timeout in seconds. Raises CommandError if the supervisor cannot start.
     """
-    check_folder(directory)
+    check_state_directory(directory)
     options = {"clusters_file": str(clusters_file.absolute()), "port": port, "ui_port": ui_port, "idle": idle}
     while (supervisor := find(directory)) is None:
         launch(directory, options)
     return supervisor
 
 
-def check_folder(directory: Path) -> None:
+def check_state_directory(directory: Path) -> None:
     """Raise CommandError (USAGE) if Temporal could not write to the state directory, for example on a full disk."""
     try:
         directory.mkdir(parents=True, exist_ok=True)

@@ -11,7 +11,7 @@ from contextlib import ExitStack
 from dataclasses import dataclass
 from pathlib import Path
 
-from memberflow.local.background import Background, start
+from memberflow.local.background import SupervisorConnection, start
 from memberflow.local.etcd_cluster import LocalMember, bootstrap, kill_all
 from memberflow.local.processes import free_port, start_python
 
@@ -61,7 +61,7 @@ class Demo:
     #: Three voters, followed by the member that will join. Each is behind a proxy.
     members: list[LocalMember]
     proxies: LossyProxies
-    background: Background
+    background: SupervisorConnection
     #: When all voters were serving, by `time.monotonic()`.
     serving_since: float
 

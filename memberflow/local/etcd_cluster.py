@@ -10,13 +10,13 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from memberflow.local import loopback
-from memberflow.local.processes import Child, clean_environment, free_port
+from memberflow.local.processes import ChildProcess, clean_environment, free_port
 from memberflow.membership.errors import MemberflowError
 
 _PROMOTE_METRICS = re.compile(r"^etcd_server_learner_promote_(successes|failures)(?:\{[^}]*\})? (\S+)$", re.MULTILINE)
 
 
-class LocalFailure(MemberflowError):
+class LocalStartupError(MemberflowError):
     """A process of the local deployment failed to start."""
 
 
@@ -26,7 +26,7 @@ class LocalMember:
 
     name: str
     binary: Path
-    folder: Path
+    directory: Path
     client_port: int = field(default_factory=free_port)
     peer_port: int = field(default_factory=free_port)
     #: The client URL to advertise, if a relay is in front of the member. Empty to advertise its own.
@@ -38,7 +38,7 @@ class LocalMember:
     #: Additional etcd flags.
     flags: tuple[str, ...] = ()
     #: The most recent process, or None before the first start.
-    process: Child | None = None
+    process: ChildProcess | None = None
     #: The monotonic time at which the most recent process started.
     started_at: float = 0.0
 
@@ -55,7 +55,7 @@ class LocalMember:
         """The command line that starts the member."""
         return [
             str(self.binary),
-            f"--data-dir={self.folder / 'data'}",
+            f"--data-dir={self.directory / 'data'}",
             f"--listen-client-urls={self.client_url}",
             f"--advertise-client-urls={self.advertised or self.client_url}",
             f"--listen-peer-urls=http://127.0.0.1:{self.peer_port}",
@@ -64,14 +64,14 @@ class LocalMember:
 
     def start(self, env: dict[str, str] | None = None) -> None:
         """Start the process. For a first start, pass the member env (the ETCD_* variables) as `env`."""
-        self.folder.mkdir(parents=True, exist_ok=True)
+        self.directory.mkdir(parents=True, exist_ok=True)
         environment = {**clean_environment(), "ETCD_NAME": self.name, "ETCD_LOG_LEVEL": "warn", **(env or {})}
         self.started_at = time.monotonic()
-        self.process = Child(self.command, self.folder / "etcd.log", environment)
+        self.process = ChildProcess(self.command, self.directory / "etcd.log", environment)
 
     def stop(self) -> None:
         if self.process:
-            self.process.end()
+            self.process.terminate()
 
     def kill(self) -> None:
         assert self.process
@@ -96,11 +96,11 @@ class LocalMember:
         return True
 
     def wait_until_serving(self, timeout: float = 20.0) -> None:
-        """Wait until the client port responds. Raises LocalFailure, with the log's tail, after `timeout` seconds."""
+        """Wait until the client port responds. Raises LocalStartupError, with the log's tail, after `timeout` seconds."""
         self._wait_until(self.is_serving, timeout)
 
-    def wait_until_it_answers_peers(self, timeout: float = 20.0) -> None:
-        """Wait until the peer port responds. Raises LocalFailure, with the log's tail, after `timeout` seconds."""
+    def wait_for_peer_port(self, timeout: float = 20.0) -> None:
+        """Wait until the peer port responds. Raises LocalStartupError, with the log's tail, after `timeout` seconds."""
         self._wait_until(self.is_peer_port_responding, timeout)
 
     def _wait_until(self, condition: Callable[[], bool], timeout: float) -> None:
@@ -108,7 +108,7 @@ class LocalMember:
         while not condition():
             if self.process is None or self.process.exit_code() is not None or time.monotonic() > deadline:
                 log = self.process.last_lines() if self.process else "never started"
-                raise LocalFailure(f"etcd member {self.name} failed to start:\n{log}")
+                raise LocalStartupError(f"etcd member {self.name} failed to start:\n{log}")
             time.sleep(0.02)
 
 
@@ -125,7 +125,7 @@ def bootstrap(members: list[LocalMember], token: str) -> None:
 
     A starting member checks whether its peers already form a cluster, and waits one second for each peer that is
     listening but not yet responding (measured on 3.7). Each member is therefore started only after the previous one
-    responds. If a member fails to start, all are killed and LocalFailure is raised.
+    responds. If a member fails to start, all are killed and LocalStartupError is raised.
     """
     cluster = ",".join(f"{m.name}={m.peer_url}" for m in members)
     try:
@@ -138,7 +138,7 @@ def bootstrap(members: list[LocalMember], token: str) -> None:
                     "ETCD_INITIAL_ADVERTISE_PEER_URLS": member.peer_url,
                 }
             )
-            member.wait_until_it_answers_peers()
+            member.wait_for_peer_port()
         for member in members:
             member.wait_until_serving()
     except BaseException:
@@ -148,7 +148,7 @@ def bootstrap(members: list[LocalMember], token: str) -> None:
         raise
 
 
-def promotes(client_urls: Iterable[str]) -> tuple[int, int]:
+def promotion_counts(client_urls: Iterable[str]) -> tuple[int, int]:
     """
     Return the numbers of successful and failed promotions, summed over these members. Unreachable ones are skipped.
 

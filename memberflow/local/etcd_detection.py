@@ -35,7 +35,7 @@ class DetectedEtcd:
     #: The domain for SRV discovery, or empty if the endpoints are listed explicitly.
     domain: str = ""
 
-    def table(self, cluster: str, password_file: Path) -> str:
+    def to_toml(self, cluster: str, password_file: Path) -> str:
         """Return the cluster's TOML table. It refers to `password_file`, and never contains the password."""
         location = {"discovery_srv": self.domain} if self.domain else {"endpoints": list(self.endpoints)}
         entries = {**location, **self.files}
@@ -45,7 +45,7 @@ class DetectedEtcd:
         lines = [f"{key} = {json.dumps(value, ensure_ascii=False)}" for key, value in entries.items()]
         return "\n".join((f"[clusters.{name}]", *lines, ""))
 
-    def at(self, endpoints: tuple[str, ...]) -> DetectedEtcd:
+    def with_endpoints(self, endpoints: tuple[str, ...]) -> DetectedEtcd:
         """Return a copy with different endpoints."""
         return replace(self, endpoints=endpoints)
 

@@ -81,7 +81,7 @@ def start_python(
     return subprocess.Popen([*prefix, sys.executable, *arguments], env=env, start_new_session=True, **options)
 
 
-def end_with_parent() -> None:
+def exit_with_parent() -> None:
     """Kill this process group when stdin is closed, which happens when the parent process exits."""
 
     def wait() -> None:
@@ -96,7 +96,7 @@ def ignore_interrupts() -> None:
     signal.signal(signal.SIGINT, signal.SIG_IGN)
 
 
-class Child:
+class ChildProcess:
     """A child process that logs to a file. It runs in its own session, so Ctrl-C reaches only the parent."""
 
     def __init__(self, command: Sequence[str], log: Path, env: dict[str, str] | None = None) -> None:
@@ -134,13 +134,13 @@ class Child:
         self.send(signal.SIGKILL)
         self.wait(5)
 
-    def end(self, patience: float = 5.0) -> None:
+    def terminate(self, timeout: float = 5.0) -> None:
         """Send SIGTERM, and kill the process if it has not exited after `timeout` seconds."""
         self.send(signal.SIGCONT)
         self.send(signal.SIGTERM)
         try:
             with suppress(subprocess.TimeoutExpired):
-                self._process.wait(patience)
+                self._process.wait(timeout)
         finally:  # also on a second Ctrl-C
             self._process.kill()
             self._process.wait()

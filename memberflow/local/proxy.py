@@ -23,11 +23,11 @@ from secrets import randbelow
 from typing import Any
 from urllib.parse import quote, urlsplit
 
-from memberflow.local.processes import clean_environment, end_with_parent, free_port
+from memberflow.local.processes import clean_environment, exit_with_parent, free_port
 from memberflow.local.temporal_server import (
     FAIRNESS,
     LOG_PREFIX,
-    database_in,
+    database_args,
     prepare_database,
     server_command,
     server_environment,
@@ -59,7 +59,7 @@ async def serve(options: dict[str, Any]) -> int:
         ui_ip = f"127.{randbelow(256)}.{randbelow(256)}.{randbelow(254) + 1}"
     marker = prepare_database(directory)
     command = server_command(
-        port, ui_port, *database_in(directory), *FAIRNESS, *_DISABLE_HTTP_API, _DISABLE_NEWS, "--ui-ip", ui_ip
+        port, ui_port, *database_args(directory), *FAIRNESS, *_DISABLE_HTTP_API, _DISABLE_NEWS, "--ui-ip", ui_ip
     )
     server = await asyncio.create_subprocess_exec(
         *command, env=server_environment(directory), stdout=subprocess.PIPE, stderr=subprocess.PIPE
@@ -150,5 +150,5 @@ async def _copy(source: StreamReader, target: StreamWriter) -> None:
 
 
 if __name__ == "__main__":
-    end_with_parent()
+    exit_with_parent()
     sys.exit(asyncio.run(serve(json.loads(os.environ.pop("PROXY")))))

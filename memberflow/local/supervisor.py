@@ -38,8 +38,8 @@ _SHUTDOWN_TIMEOUT = 40.0
 # Long enough for all processes of a previous supervisor to exit.
 _LOCK_TIMEOUT = 2 * _SHUTDOWN_TIMEOUT + 10
 _WORKER_SCRIPT = """
-from memberflow.local.processes import end_with_parent
-end_with_parent()
+from memberflow.local.processes import exit_with_parent
+exit_with_parent()
 from worker import main
 main()
 """

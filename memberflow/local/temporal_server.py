@@ -35,7 +35,7 @@ def server_command(port: int, ui_port: int, *extra_args: str) -> list[str]:
     ]
 
 
-def database_in(directory: Path) -> tuple[str, ...]:
+def database_args(directory: Path) -> tuple[str, ...]:
     """Return the arguments that make the server persist its data in `directory`, so that it survives restarts."""
     # With a write-ahead log, a commit costs half as much and is just as safe.
     return ("--db-filename", str(directory / DATABASE), "--sqlite-pragma", "journal_mode=wal")

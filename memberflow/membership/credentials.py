@@ -14,7 +14,7 @@ from memberflow.membership.codes import Code
 from memberflow.membership.reason import Reason
 
 #: Warn when a certificate expires within this many days.
-WARN_DAYS = 30.0
+EXPIRY_WARNING_DAYS = 30.0
 
 
 @dataclass(frozen=True)
@@ -74,7 +74,7 @@ class Credentials:
         return (*file_warnings, *self.risks)
 
 
-def open_to_others(path: Path, mode: int) -> Reason | None:
+def check_file_permissions(path: Path, mode: int) -> Reason | None:
     """Return a warning if a secret file is world-readable, or writable by anyone but its owner. Otherwise None."""
     permissions = stat.S_IMODE(mode)
     masks = {"readable": stat.S_IROTH, "writable": stat.S_IWOTH | stat.S_IWGRP}

@@ -45,7 +45,7 @@ class ChangePlan:
     checks: tuple[Check, ...]
 
 
-def compare(
+def plan_changes(
     status: ClusterStatus,
     desired: Sequence[MemberSpec],
     policy: Policy,

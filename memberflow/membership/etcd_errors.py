@@ -114,7 +114,7 @@ class Kind(Enum):
     #: No connection could be established, so nothing was sent.
     Unreachable = ErrorSpec("no", hint="check that the member is up and that the worker can reach this address")
     #: A server is listening, but TLS prevents this client from connecting.
-    Guarded = ErrorSpec("no", hint="use a client certificate issued by a CA that the server trusts")
+    ClientCertRequired = ErrorSpec("no", hint="use a client certificate issued by a CA that the server trusts")
 
     # ---- Possibly applied ----
 
@@ -140,7 +140,7 @@ class Kind(Enum):
 
 
 #: Authentication and authorization errors. Retrying does not help.
-NO_ACCESS = (Kind.UserEmpty, Kind.UserNotFound, Kind.AuthFailed, Kind.PermissionDenied)
+AUTH_ERRORS = (Kind.UserEmpty, Kind.UserNotFound, Kind.AuthFailed, Kind.PermissionDenied)
 
 
 class EtcdError(MemberflowError):

@@ -25,11 +25,11 @@ from memberflow.membership.verdicts import (
     describe_unhealthy_voters,
     foreign_learners,
     hint_for_foreign_learner,
+    parse_version,
     quorum,
     refuse_promoted_learner,
     refuse_zombie,
     unhealthy_voters_code,
-    version_of,
     wait_if_unstable,
 )
 
@@ -94,7 +94,7 @@ def evaluate_add(status: ClusterStatus, context: StepContext) -> Verdict:
 def evaluate_version(status: ClusterStatus) -> Refuse | None:
     """Refuse a cluster with a member older than etcd 3.5. This applies to every operation."""
     for member_status in status.statuses.values():
-        if version_of(member_status.version) < (3, 5):
+        if parse_version(member_status.version) < (3, 5):
             return Refuse(
                 f"member {member_status.member_id} runs etcd {member_status.version}, but 3.5 or later is required",
                 "upgrade etcd (3.4 is end of life and does not support linearizable member lists)",
@@ -143,7 +143,7 @@ def _evaluate_add_readiness(status: ClusterStatus, context: StepContext) -> Verd
     # 3.5.30 and 3.6.11, it requires every voter to be connected.
     zombies = [m for m in status.members if m.is_zombie and not m.is_learner]
     listed_voters = len(status.voters) + len(zombies)
-    version = version_of(status.statuses[status.leader].version)
+    version = parse_version(status.statuses[status.leader].version)
     requires_all_voters = version < (3, 5, 30) or (3, 6) <= version < (3, 6, 11)
     required = listed_voters if requires_all_voters or listed_voters < 2 else quorum(listed_voters + 1)
     if zombies and len(status.voters) < required:
@@ -221,7 +221,7 @@ def diagnose_not_started(
             f"its peer certificate was issued by {member_issuer}, but the voters' certificates by {voter_issuer}. "
             "Give it a certificate from the voters' CA and restart it"
         )
-    if has_kind(probe_result, Kind.Guarded):
+    if has_kind(probe_result, Kind.ClientCertRequired):
         return (
             f"a server is listening at its peer URL, and {leader_view}. It was probably started without {member_env} "
             "and formed its own cluster. If so, empty its data directory and restart it with those variables. "
@@ -305,7 +305,7 @@ def evaluate_promotion_verified(status: ClusterStatus, context: StepContext) -> 
     return Wait(message, code=Code.AWAITING_CONFIRMATION)
 
 
-def contradicts(status: ClusterStatus, context: StepContext) -> bool:
+def has_split_view(status: ClusterStatus, context: StepContext) -> bool:
     """Return whether all voters list the member as a voter while it reports itself as a learner (etcd#18347)."""
     member, member_status = status.member(context.member_id), status.statuses.get(context.member_id)
     if member is None or member_status is None:

@@ -49,7 +49,7 @@ def check_member_name_or_id(value: str) -> str:
 
     etcd accepts any string as a name, but a workflow ID does not. Raises ValueError for such a name.
     """
-    if not is_name(value):
+    if not is_valid_name(value):
         raise ValueError(
             f"{value!r} cannot be used to select a member; use the member ID that `memberflow status` shows"
         )
@@ -62,7 +62,7 @@ def is_same_host(name: str, other: str) -> bool:
     return short == long or (bool(short) and long.startswith(f"{short}."))
 
 
-def is_name(value: str) -> bool:
+def is_valid_name(value: str) -> bool:
     """Return whether `check_name` would accept this name."""
     return len(value) <= MAX_NAME_LENGTH and _VALID_NAME.fullmatch(value) is not None
 
@@ -137,7 +137,7 @@ def parse_url(value: str) -> Address:
     return Address(parts.scheme, host, port)
 
 
-def find_address(url: str) -> Address | None:
+def try_parse_url(url: str) -> Address | None:
     """Parse a URL that etcd reported, or return None if `parse_url` rejects it."""
     try:
         return parse_url(url)
@@ -147,19 +147,19 @@ def find_address(url: str) -> Address | None:
 
 def host_port_of(url: str) -> tuple[str, int] | None:
     """Return the host and port of a URL that etcd reported, or None if the URL is invalid."""
-    address = find_address(url)
+    address = try_parse_url(url)
     return address.host_port if address else None
 
 
 def is_loopback(url: str) -> bool:
     """Return whether the URL's host is `localhost` or a loopback IP address."""
-    address = find_address(url)
+    address = try_parse_url(url)
     return address is not None and address.is_loopback
 
 
 def is_unspecified(url: str) -> bool:
     """Return whether the URL's host is 0.0.0.0 or [::], which a client cannot dial."""
-    address = find_address(url)
+    address = try_parse_url(url)
     return address is not None and address.is_unspecified
 
 

@@ -129,7 +129,7 @@ class InDoubtInput:
     #: The expected cluster ID. Responses from any other cluster are ignored.
     cluster_id: str
     #: The members that may still hold a request.
-    holders: tuple[Recipient, ...]
+    recipients: tuple[Recipient, ...]
     #: How long to wait, in seconds from when the activity was scheduled.
     timeout: float
     #: The member being added or removed, for logging.

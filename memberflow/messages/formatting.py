@@ -7,12 +7,12 @@ from typing import Any
 from memberflow.messages.requests import Request
 
 #: Fields that are ignored when deciding whether two requests describe the same change.
-NOT_COMPARED = {"cluster", "requested_by"}
+IGNORED_IN_COMPARISON = {"cluster", "requested_by"}
 
 
 def format_request_fields(request: Request) -> str:
     """Format the request's required and non-default fields, except for the cluster and the requester."""
-    fields = request.model_dump(exclude=NOT_COMPARED)
+    fields = request.model_dump(exclude=IGNORED_IN_COMPARISON)
     return ", ".join(f"{key} {format_value(getattr(request, key))}" for key in fields)
 
 

@@ -61,4 +61,4 @@ class ClusterList:
     #: Why the clusters file cannot be read. Empty if it can.
     problem: str = ""
     #: When a worker started to handle the request, as a Unix time on the Temporal server's clock.
-    asked: float = 0.0
+    server_time: float = 0.0

@@ -14,13 +14,13 @@ from memberflow.client.errors import UNAVAILABLE, CommandError
 Handler = Callable[[], Coroutine[None, None, tuple[str, bool]]]
 
 # Seconds from accepting a connection to writing the last byte of its response.
-_PATIENCE = 15.0
+_REQUEST_TIMEOUT = 15.0
 # Each client uses a file descriptor, and the worker needs enough of them for Temporal and etcd.
 _MAX_CLIENTS = 32
 
 
 @asynccontextmanager
-async def serving(address: tuple[str, int], handlers: dict[str, Handler]) -> AsyncIterator[None]:
+async def serve_http(address: tuple[str, int], handlers: dict[str, Handler]) -> AsyncIterator[None]:
     """
     Serve HTTP on the current event loop for the duration of the block, so that a blocked loop fails the probes.
 
@@ -36,7 +36,7 @@ async def serving(address: tuple[str, int], handlers: dict[str, Handler]) -> Asy
             oldest.transport.abort()
         clients[writer] = None
         with suppress(TimeoutError, OSError, ValueError, IndexError):  # disconnected, or not HTTP
-            async with asyncio.timeout(_PATIENCE):
+            async with asyncio.timeout(_REQUEST_TIMEOUT):
                 await _handle_request(reader, writer, handlers)
         clients.pop(writer, None)
         writer.close()

@@ -19,10 +19,10 @@ from temporalio.runtime import PrometheusConfig
 from temporalio.service import RPCError
 
 from memberflow.client.connect import ACTIVITY_TASKS, recent_pollers
-from memberflow.client.errors import is_not_allowed, summarize_rpc_error
+from memberflow.client.errors import is_access_denied, summarize_rpc_error
 from memberflow.clusters import ClustersFile
 from memberflow.membership.model import Member
-from memberflow.monitoring.endpoint import serving
+from memberflow.monitoring.endpoint import serve_http
 from memberflow.monitoring.gauges import ClusterGauges, Gauge, OpenChangeGauges
 
 _log = logging.getLogger("memberflow.metrics")
@@ -104,7 +104,7 @@ async def serve_metrics(
         )
     )
     try:
-        async with serving(address, {"/metrics": metrics, "/healthz": healthz, "/readyz": readyz}):
+        async with serve_http(address, {"/metrics": metrics, "/healthz": healthz, "/readyz": readyz}):
             yield
     finally:
         sampling.cancel()
@@ -129,6 +129,6 @@ async def readiness_problem(client: Client, served_queues: Collection[str]) -> s
     except TimeoutError:
         return f"Temporal did not respond within {_READINESS_TIMEOUT:.0f}s"
     except RPCError as error:
-        if not is_not_allowed(error):
+        if not is_access_denied(error):
             return f"Temporal is unavailable: {summarize_rpc_error(error)}"
     return None

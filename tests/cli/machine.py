@@ -17,7 +17,7 @@ class Machine:
     def __init__(self, harness):
         self.harness = harness
         self.state = Path(tempfile.mkdtemp(prefix="memberflow-"))  # socket paths have a length limit
-        self.folder = self.state / "memberflow"
+        self.directory = self.state / "memberflow"
         overrides = {"XDG_STATE_HOME": str(self.state), "MEMBERFLOW_CLUSTERS": str(harness.clusters_file)}
         self.env = {**clean_environment(), **overrides}
 
@@ -35,7 +35,7 @@ class Machine:
 
     def supervisor_info(self):
         """Return the info that the background supervisor reports, or None if it is not running."""
-        if supervisor := find(self.folder):
+        if supervisor := find(self.directory):
             supervisor.connection.close()
             return supervisor.info
         return None
@@ -50,11 +50,11 @@ class Machine:
 
     def is_locked(self):
         """Return whether any of the background processes still holds the lock file."""
-        lock = self.folder / "up.lock"
+        lock = self.directory / "up.lock"
         return lock.exists() and subprocess.run(["flock", "-n", lock, "true"], check=False).returncode != 0
 
     def destroy(self):
-        if running := find(self.folder):
+        if running := find(self.directory):
             running.kill()
             running.connection.close()
         shutil.rmtree(self.state)

@@ -128,7 +128,7 @@ async def test_following_a_waiting_change_costs_little(harness, monkeypatch):
         began = time.monotonic()
         sights = [seen async for seen in follow.follow(client, handle, timeout=timedelta(seconds=20))]
         assert calls.total() <= (time.monotonic() - began) / 2 + 2, calls
-        assert all(seen.view and not seen.silent for seen in sights)
+        assert all(seen.view and not seen.worker_unresponsive for seen in sights)
         following = asyncio.create_task(_last(follow.follow(client, handle)))
         harness.cancel(cluster.workflow_id(join.new))
         assert (await following).end.outcome == "cancelled"

@@ -39,7 +39,7 @@ class Demo:
         self.command = Command(self.env, "demo", *args, interpreter=True)
 
     @property
-    def folder(self):
+    def directory(self):
         """The temporary folder with its data."""
         [folder] = self._parent.glob("memberflow-demo-*")
         return folder
@@ -126,7 +126,9 @@ def test_a_demo_that_fails_says_why(demo):
     show.until("4. etcd-4 is added")
     [member] = eventually(lambda: [pid for pid, line in show.processes().items() if "/etcd-4/data" in line], "etcd-4")
     os.kill(member, signal.SIGSTOP)
-    cancel = Command({**show.env, "TEMPORAL_ADDRESS": f"unix:{show.folder}/temporal.sock"}, "cancel", "demo", "etcd-4")
+    cancel = Command(
+        {**show.env, "TEMPORAL_ADDRESS": f"unix:{show.directory}/temporal.sock"}, "cancel", "demo", "etcd-4"
+    )
     end = show.command.wait(PROMPT)
     cancel.discard()
     assert (end.code, "memberflow: The join of etcd-4 is cancelled" in end.stderr) == (1, True), end
@@ -187,7 +189,7 @@ def test_a_demo_that_is_kept(demo):
     """It tells how to look at it and how long it took, that works as it is told, and it stays until interrupted."""
     show = demo("--keep")
     [address] = shlex.split(show.until(r"export TEMPORAL_ADDRESS=(.+)")[1])
-    show.until(re.escape(f"Logs are in {show.folder}. Ctrl-C stops everything."))
+    show.until(re.escape(f"Logs are in {show.directory}. Ctrl-C stops everything."))
     env = {**clean_environment(), "TEMPORAL_ADDRESS": address}
     took = float(show.until(r"This took (\d+) s\.")[1])
     assert took < 60

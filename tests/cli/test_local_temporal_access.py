@@ -155,4 +155,4 @@ def test_a_worker_that_hangs(harness):
         os.kill(worker, signal.SIGCONT)
         machine.destroy()
     told = [(end.code, end.stderr.splitlines()[-1]) for end in ends]
-    assert told == [(3, f"Next: read its log: {machine.folder / 'up.log'}")] * 3
+    assert told == [(3, f"Next: read its log: {machine.directory / 'up.log'}")] * 3

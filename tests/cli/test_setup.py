@@ -7,7 +7,7 @@ import tomllib
 import pytest
 from machine import Machine
 
-from memberflow.cli.setup import Entry
+from memberflow.cli.setup import ClusterEntry
 from memberflow.client.errors import CommandError
 from memberflow.local.etcd_detection import DetectedEtcd
 from memberflow.local.processes import free_port
@@ -123,11 +123,11 @@ def test_a_table_that_another_program_adds_stays(tmp_path):
     """Also where this command takes its own table back."""
     file = tmp_path / "clusters.toml"
     known = DetectedEtcd("the ETCDCTL_* variables", ("http://10.0.0.11:2379",))
-    entry = Entry(file, "prod", None, known)
+    entry = ClusterEntry(file, "prod", None, known)
     entry.write(known)
     file.write_text(both := f"{file.read_text()}[clusters.other]\n")
     with pytest.raises(CommandError, match="changed by another program"):
-        entry.take_back()
+        entry.restore()
     assert file.read_text() == both
 
 
@@ -138,5 +138,5 @@ def test_the_password_of_another_table_stays(tmp_path):
     file.write_text(before := f'[clusters.main]\npassword_file = "{password}"\n')
     known = DetectedEtcd("the ETCDCTL_* variables", ("http://10.0.0.11:2379",), username="root", password="ours")
     with pytest.raises(CommandError, match="password file of another cluster"):
-        Entry(file, "prod", before, known).write(known)
+        ClusterEntry(file, "prod", before, known).write(known)
     assert (file.read_text(), password.read_text()) == (before, "theirs")

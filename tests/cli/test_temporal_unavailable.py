@@ -16,7 +16,7 @@ from temporalio.service import RPCError, RPCStatusCode
 
 from memberflow.cli.run_change import follow_on_terminal
 from memberflow.client import follow
-from memberflow.client.errors import FAILED, UNAVAILABLE, USAGE, CommandError, command_error
+from memberflow.client.errors import FAILED, UNAVAILABLE, USAGE, CommandError, to_command_error
 from memberflow.local.processes import free_port
 from memberflow.messages.ids import apply_id
 from memberflow.settings import quiet_runtime
@@ -100,14 +100,14 @@ async def test_a_server_that_dies_between_two_calls(tmp_path):
     server.kill()
     with pytest.raises(RPCError) as caught:
         await client.get_workflow_handle("x").describe()
-    error = command_error(caught.value)
+    error = to_command_error(caught.value)
     assert (error.code, "is out of reach" in error.message) == (UNAVAILABLE, True)
 
 
 async def test_an_apply_whose_server_stays_away(tmp_path, monkeypatch, capsys):
     """As with one change: it is said once, and in the end the command ends. The apply goes on without it."""
-    monkeypatch.setattr(follow, "_SILENCE", 0.1)
-    monkeypatch.setattr(follow, "_GIVE_UP", 11.0)  # one call takes up to 10: the SDK tries again
+    monkeypatch.setattr(follow, "_OUTAGE_REPORT_DELAY", 0.1)
+    monkeypatch.setattr(follow, "_OUTAGE_TIMEOUT", 11.0)  # one call takes up to 10: the SDK tries again
     server = DevServer(tmp_path)
     client = await server.start(quiet_runtime())
     handle = client.get_workflow_handle(apply_id("prod"))
@@ -131,7 +131,7 @@ async def test_an_apply_whose_server_stays_away(tmp_path, monkeypatch, capsys):
 )
 def test_what_temporal_s_codes_mean(status, code):
     """Whoever is not let in looks at the key first; the rest is told as it came."""
-    error = command_error(RPCError("so it is", status, b""))
+    error = to_command_error(RPCError("so it is", status, b""))
     assert (error.code, "so it is" in error.message) == (code, True)
     assert ("TEMPORAL_API_KEY" in error.hint) is (code == USAGE)
 

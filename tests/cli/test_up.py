@@ -101,7 +101,7 @@ def test_commands_of_one_moment_share_one(harness, machine):
     ends = [command.wait() for command in asked]
     assert [end.code for end in ends] == [0, 0, 0], [str(end) for end in ends]
     assert set(machine.processes()) == {"supervisor", "worker", "temporal"}
-    launch(machine.folder, {"clusters_file": "", "port": None, "ui_port": None, "idle": 1})  # as if it had seen none
+    launch(machine.directory, {"clusters_file": "", "port": None, "ui_port": None, "idle": 1})  # as if it had seen none
     assert set(machine.processes()) == {"supervisor", "worker", "temporal"}
 
 
@@ -110,7 +110,7 @@ def test_it_ends_when_nothing_needs_it(harness, machine):
     """Neither a command nor an open change. Here that takes two seconds, and not fifteen minutes."""
     cluster = harness.cluster()
     new = cluster.new_member()
-    background = start(machine.folder, harness.clusters_file, idle=2.0)
+    background = start(machine.directory, harness.clusters_file, idle=2.0)
     join = ("join", cluster.name, new.name, "--peer-url", new.peer_url, "--until", "added")
     assert machine.run(*join).code == 0
     background.connection.close()
@@ -156,9 +156,9 @@ def test_a_command_hears_that_it_was_stopped(harness, machine):
 def test_a_database_that_was_never_finished(machine):
     """The first command was killed while Temporal made it. The next one begins anew."""
     machine.write_clusters_file()
-    machine.folder.mkdir()
-    (machine.folder / "temporal.db").touch()
-    (machine.folder / "temporal.db-unfinished").touch()
+    machine.directory.mkdir()
+    (machine.directory / "temporal.db").touch()
+    (machine.directory / "temporal.db-unfinished").touch()
     assert machine.run("changes", "prod").code == 0
 
 
@@ -168,7 +168,7 @@ def database(machine):
     machine.write_clusters_file()
     assert machine.run("remove", "prod", "etcd-1", "--no-wait").code == 0
     assert machine.run("down").code == 0
-    file = machine.folder / "temporal.db"
+    file = machine.directory / "temporal.db"
     with closing(sqlite3.connect(file)) as database:
         database.execute("PRAGMA wal_checkpoint(TRUNCATE)")
     return file
@@ -177,7 +177,7 @@ def database(machine):
 def test_a_database_from_a_backup(machine, database):
     """It comes alone, without the files beside it."""
     kept = database.read_bytes()
-    for file in machine.folder.glob("temporal.db*"):
+    for file in machine.directory.glob("temporal.db*"):
         file.unlink()
     database.write_bytes(kept)
     listed = machine.run("changes", "prod", "--json")
@@ -190,7 +190,7 @@ def test_a_damaged_database_is_set_aside(machine, database):
     database.write_bytes(damaged)
     told = machine.run("changes", "prod")
     assert (told.code, "was damaged: database disk image is malformed" in told.stderr) == (3, True), told
-    assert (machine.folder / "damaged" / "temporal.db").read_bytes() == damaged
+    assert (machine.directory / "damaged" / "temporal.db").read_bytes() == damaged
     again = machine.run("changes", "prod", "--json")
     assert (again.code, again.json["changes"]) == (0, []), again
 
@@ -210,10 +210,10 @@ def test_a_locked_database_stays(machine, database):
 def test_a_full_disk(machine):
     """Commands say so at once, and work when there is room again."""
     machine.write_clusters_file()
-    machine.folder.mkdir()
-    subprocess.run(["mount", "-t", "tmpfs", "-o", "size=30m", "tmpfs", machine.folder], check=True)
+    machine.directory.mkdir()
+    subprocess.run(["mount", "-t", "tmpfs", "-o", "size=30m", "tmpfs", machine.directory], check=True)
     try:
-        filled = machine.folder / "filled"
+        filled = machine.directory / "filled"
         for _ in ("at the first start", "while it runs"):
             with suppress(OSError), filled.open("wb", buffering=0) as file:
                 while file.write(bytes(4096)):
@@ -224,7 +224,7 @@ def test_a_full_disk(machine):
             assert machine.run("changes", "prod").code == 0
         assert machine.run("down").code == 0
     finally:
-        subprocess.run(["umount", "--lazy", machine.folder], check=True)
+        subprocess.run(["umount", "--lazy", machine.directory], check=True)
 
 
 # ---- it can't start, or must not ----
@@ -233,8 +233,8 @@ def test_a_full_disk(machine):
 def test_a_home_that_two_machines_share(machine):
     """The other one has the lock. The command names it at once, and leaves nothing that holds its pipes open."""
     machine.write_clusters_file()
-    machine.folder.mkdir()
-    with (machine.folder / "up.lock").open("w") as lock:
+    machine.directory.mkdir()
+    with (machine.directory / "up.lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
         lock.write("another-machine")
         lock.flush()
@@ -252,7 +252,7 @@ def test_a_configured_temporal_that_is_silent(machine, tmp_path):
         assert (silent.code, "is out of reach" in silent.stderr) == (3, True), silent
     missing = machine.run("status", "prod", TEMPORAL_PROFILE="prod")
     assert (missing.code, "'prod' not found" in missing.stderr) == (2, True), missing
-    assert not machine.folder.exists()
+    assert not machine.directory.exists()
 
 
 def test_neither_temporal_nor_a_clusters_file(machine):

@@ -85,7 +85,7 @@ async def test_no_answer_is_no_rest(monkeypatch):
 
     monkeypatch.setattr(changes, "open_changes", unknown)
     with pytest.raises(CommandError) as failed:
-        await watch._next_change(None, "prod")
+        await watch._open_change_ids(None, "prod")
     assert failed.value.code == UNAVAILABLE
 
 

@@ -16,7 +16,7 @@ from support.harness.worker_process import WorkerProcess
 def late_worker(harness):
     """The only worker. Its clock is 20 minutes ahead of Temporal's."""
     harness.worker.stop()
-    worker = WorkerProcess(harness.folder, harness.server.address, harness.clusters_file, skewed_clock_env("+20m"))
+    worker = WorkerProcess(harness.directory, harness.server.address, harness.clusters_file, skewed_clock_env("+20m"))
     worker.start()
     eventually(lambda: "worker started" in worker.log_text(), "the worker")
     yield worker

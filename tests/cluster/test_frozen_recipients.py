@@ -228,11 +228,11 @@ def impatient(harness):
     """The laboratory, with a worker that waits a second where the usual one waits for ten minutes."""
     usual = harness.worker
     usual.stop()
-    harness.end_timeout = 1.0
+    harness.abort_timeout = 1.0
     harness.worker = harness.start_extra_worker()
     yield harness
     harness.worker.stop()
-    harness.worker, harness.end_timeout = usual, None
+    harness.worker, harness.abort_timeout = usual, None
     usual.start()
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from memberflow.etcd.client import EtcdClient
-from memberflow.membership.etcd import Access
+from memberflow.membership.etcd import ConnectionConfig
 from support.checks.postconditions import Baseline
 from support.faults.redirect import another_cluster, redirect_endpoints, reports_wrong_cluster, restore_endpoints
 from support.harness.core import Cluster, Harness, Join, LocalMember, eventually, once
@@ -123,5 +123,5 @@ def test_two_names_of_one_cluster(harness):
 
 def id_of(member):
     """The ID of a member's cluster, as etcd prints it."""
-    client = EtcdClient(Access((member.client_url,)))
+    client = EtcdClient(ConnectionConfig((member.client_url,)))
     return client.check_status().cluster_id

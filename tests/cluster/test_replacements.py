@@ -86,7 +86,7 @@ def test_a_wiped_member(harness):
     """Same name and peer URL, empty disk: removed, then joined, by hex ID; the name alone is refused."""
     cluster = harness.cluster(fresh=True)
     old = dead_follower(cluster)
-    shutil.rmtree(old.folder / "data")
+    shutil.rmtree(old.directory / "data")
     refused = cluster.replace(old.name, old).wait()
     assert refused.code == 2, refused
     assert "the old member's ID" in refused.stderr

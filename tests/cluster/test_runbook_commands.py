@@ -16,7 +16,7 @@ from pathlib import Path
 import pytest
 
 from memberflow.local.etcd_cluster import LocalMember
-from memberflow.local.processes import Child
+from memberflow.local.processes import ChildProcess
 from support.faults.join_faults import add_manually
 from support.harness.core import Cluster, CommandResult, assert_exits_cleanly, eventually, follower
 from support.harness.etcd_tools import tool
@@ -104,7 +104,7 @@ def removed(cluster: Cluster) -> Case:
     with closing(cluster.client(cluster.leader())) as client:
         client.remove_member(int(case.member_id, 16))
     assert_exits_cleanly(case.member)
-    shutil.rmtree(case.member.folder)
+    shutil.rmtree(case.member.directory)
     return case
 
 
@@ -114,7 +114,7 @@ def without_data(cluster: Cluster) -> Case:
     voter = follower(cluster)
     case = Case(cluster, voter, cluster.id_of(voter))
     voter.kill()
-    shutil.rmtree(voter.folder)
+    shutil.rmtree(voter.directory)
     return case
 
 
@@ -156,13 +156,13 @@ def test_the_member_starts_with_the_right_values(harness, form):
         urls = (f"--listen-client-urls={new.client_url}", f"--advertise-client-urls={new.advertised}")
         command = [
             str(new.binary),
-            f"--data-dir={new.folder}/data",
+            f"--data-dir={new.directory}/data",
             f"--listen-peer-urls={new.peer_url}",
             *urls,
             *flags,
         ]
-        new.folder.mkdir()
-        new.process = Child(command, new.folder / "etcd.log")
+        new.directory.mkdir()
+        new.process = ChildProcess(command, new.directory / "etcd.log")
     else:
         new.start(case.member_env().json)
     end = harness.run("watch", case.cluster.name, new.name, "--json")

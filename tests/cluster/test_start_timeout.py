@@ -31,6 +31,6 @@ def test_a_member_that_was_started_too_early(harness):
     watch = harness.run("watch", cluster.name, join.new.name)
     assert (watch.code, "empty its data directory, and start it with the values of" in watch.stderr) == (4, True), watch
     join.new.kill()
-    shutil.rmtree(join.new.folder / "data")
+    shutil.rmtree(join.new.directory / "data")
     join.new.start(values)
     assert join.wait().json["outcome"] == "promoted"

@@ -55,7 +55,7 @@ def test_a_learner_that_does_not_live_is_never_promoted(harness, trouble):
     else:
         new.kill()
     if trouble == "wiped":
-        shutil.rmtree(new.folder / "data")
+        shutil.rmtree(new.directory / "data")
         new.start(join.member_env())
     assert harness.run("resume", cluster.name, new.name).code == 0
     silent_for(harness, workflow_id, 4)

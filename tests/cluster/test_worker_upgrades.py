@@ -28,7 +28,7 @@ async def own_lab(tmp_path_factory, etcd_binary):
 def worker(harness, build, *args):
     """A running worker of this build."""
     process = WorkerProcess(
-        harness.folder, harness.server.address, harness.clusters_file, {"MEMBERFLOW_BUILD_ID": build}, *args
+        harness.directory, harness.server.address, harness.clusters_file, {"MEMBERFLOW_BUILD_ID": build}, *args
     )
     process.start()
     eventually(lambda: "worker started" in process.log_text(), f"worker {build}")

@@ -17,7 +17,7 @@ ROW = {"id": int(GONE, 16), "peerURLs": ["http://127.0.0.1:1"], "name": "old", "
 def list_again(member):
     """The member starts with the row in its database, as etcd 3.6 after a 3.5 that left it there."""
     member.stop()
-    database = member.folder / "data" / "member" / "snap" / "db"
+    database = member.directory / "data" / "member" / "snap" / "db"
     subprocess.run([tool("relist"), database, GONE, json.dumps(ROW)], check=True, timeout=60)
     member.start()
     member.wait_until_serving()

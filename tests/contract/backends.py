@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from memberflow.etcd.client import EtcdClient
-from memberflow.membership.etcd import Access, Etcd
+from memberflow.membership.etcd import ConnectionConfig, Etcd
 from memberflow.membership.etcd_errors import EtcdError, Kind
 from memberflow.membership.model import ClusterStatus, Member, build_member_env
 from support.fake_etcd.cluster import FakeCluster
@@ -56,7 +56,7 @@ class RealBackend:
 
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
-        self.etcd: Etcd = EtcdClient(Access(tuple(cluster.endpoints())))
+        self.etcd: Etcd = EtcdClient(ConnectionConfig(tuple(cluster.endpoints())))
         by_url = {m.peer_url: m for m in cluster.members}
         self._by_id = {m.id: by_url[m.peer_urls[0]] for m in self.etcd.check_status().members}
 

@@ -46,8 +46,8 @@ def test_a_look_at_another_cluster_than_the_expected_one_fails(backend):
     """It is no evidence of anything; with the right ID the same look succeeds."""
     cluster_id = backend.etcd.check_status().cluster_id
     with pytest.raises(WrongCluster, match=f"for cluster {cluster_id}, not for cluster abc"):
-        backend.etcd.expecting("abc").check_status()
-    assert backend.etcd.expecting(cluster_id).check_status().cluster_id == cluster_id
+        backend.etcd.pinned_to("abc").check_status()
+    assert backend.etcd.pinned_to(cluster_id).check_status().cluster_id == cluster_id
 
 
 def test_a_leader_to_be_avoided_still_commits_and_hands_over(backend):

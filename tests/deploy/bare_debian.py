@@ -37,7 +37,7 @@ class BareDebian:
     """A minimal Debian created by `debootstrap`. It shares the host's network."""
 
     def __init__(self, folder: Path, suite: str) -> None:
-        self.folder = folder
+        self.directory = folder
         if os.geteuid() != 0 or not shutil.which("debootstrap", path=_PATH):
             skip_unavailable("a bare Debian needs root and debootstrap")
         command = ["debootstrap", "--variant=minbase", suite, str(folder), MIRROR]
@@ -53,7 +53,7 @@ class BareDebian:
     def trust_proxy(self) -> None:
         """Install the host's CA bundle if the host is behind a proxy. Requires the `ca-certificates` package."""
         if PROXY:
-            shutil.copy(CA_BUNDLE, self.folder / CA_BUNDLE[1:])
+            shutil.copy(CA_BUNDLE, self.directory / CA_BUNDLE[1:])
 
     def as_root(self, script: str, shared: Path, env: dict[str, str], *, timeout: float) -> CommandResult:
         """
@@ -61,7 +61,7 @@ class BareDebian:
 
         Any process that the script leaves running is killed when it exits.
         """
-        mount_point = self.folder / shared.relative_to("/")
+        mount_point = self.directory / shared.relative_to("/")
         mount_point.mkdir(parents=True, exist_ok=True)
         mount = shlex.join(["mount", "--bind", str(shared), str(mount_point)])
         return self._run(script, f"{mount} && ", {"HOME": "/root", **env}, timeout=timeout)
@@ -71,7 +71,7 @@ class BareDebian:
         if not shutil.which("systemd-nspawn", path=_PATH):
             skip_unavailable("a Debian with systemd needs systemd-nspawn: apt-get install systemd-container")
         output = shared / "output"
-        (self.folder / "root" / "script").write_text(script)
+        (self.directory / "root" / "script").write_text(script)
         settings = " ".join(shlex.quote(f"{key}={value}") for key, value in {"HOME": "/root", **env}.items())
         unit = f"""
             [Service]
@@ -83,9 +83,9 @@ class BareDebian:
             StandardOutput=file:{output}.out
             StandardError=file:{output}.err
             """
-        (self.folder / "etc/systemd/system/test-script.service").write_text(textwrap.dedent(unit))
+        (self.directory / "etc/systemd/system/test-script.service").write_text(textwrap.dedent(unit))
         run(
-            *("systemd-nspawn", "--quiet", "--register=no", "--keep-unit", "--boot", f"--directory={self.folder}"),
+            *("systemd-nspawn", "--quiet", "--register=no", "--keep-unit", "--boot", f"--directory={self.directory}"),
             *(f"--bind={shared}", "systemd.unit=multi-user.target", "systemd.wants=test-script.service"),
             env={"PATH": _PATH},
             timeout=timeout,
@@ -94,8 +94,8 @@ class BareDebian:
         return CommandResult(int(code), out, err)
 
     def _run(self, script: str, setup: str, env: dict[str, str], *, timeout: float) -> CommandResult:
-        mounts = f"mount -t proc proc {self.folder}/proc && mount --rbind /dev {self.folder}/dev"
-        chroot = shlex.join(["/usr/sbin/chroot", str(self.folder), "sh", "-ec", script])
+        mounts = f"mount -t proc proc {self.directory}/proc && mount --rbind /dev {self.directory}/dev"
+        chroot = shlex.join(["/usr/sbin/chroot", str(self.directory), "sh", "-ec", script])
         unshare = ("unshare", "--mount", "--pid", "--fork", "--kill-child", "--propagation", "private")
         return run(
             *unshare, "sh", "-ec", f"{setup}{mounts} && exec {chroot}", env={"PATH": _PATH, **env}, timeout=timeout

@@ -45,7 +45,7 @@ def bare_debian(tmp_path_factory, request):
     """Yield a minimal Debian system. The oldest supported release is the default."""
     debian = BareDebian(tmp_path_factory.mktemp("bare") / "debian", getattr(request, "param", SUITES[0]))
     yield debian
-    shutil.rmtree(debian.folder)
+    shutil.rmtree(debian.directory)
 
 
 @pytest.fixture(scope="session")

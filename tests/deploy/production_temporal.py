@@ -17,7 +17,7 @@ from pathlib import Path
 
 from provisioning import ROOT, run
 
-from memberflow.local.processes import Child, clean_environment
+from memberflow.local.processes import ChildProcess, clean_environment
 from memberflow.settings import cache_dir
 from support.harness.command import eventually
 from support.harness.etcd_tools import skip_unavailable
@@ -79,7 +79,7 @@ class ProductionTemporal:
         self._postgresql = max(installed)
         #: The postgres user has no access to pytest's temporary directories.
         self._data = Path(tempfile.mkdtemp(dir="/var/lib/postgresql"))
-        self._running: dict[str, Child] = {}
+        self._running: dict[str, ChildProcess] = {}
         path = f"{folder}/bin:{Path(sys.executable).parent}:{os.environ['PATH']}"
         self._env = {**clean_environment(), "PATH": path, "PGHOST": str(self._data)}
 
@@ -146,7 +146,7 @@ class ProductionTemporal:
 
     def stop(self) -> None:
         for process in reversed(self._running.values()):
-            process.end()
+            process.terminate()
         shutil.rmtree(self._data)
 
     def _localize(self, text: str) -> str:
@@ -162,4 +162,4 @@ class ProductionTemporal:
         assert result.code == 0, result
 
     def _start(self, name: str, *command: str) -> None:
-        self._running[name] = Child(command, self._folder / f"{name}.log", self._env)
+        self._running[name] = ChildProcess(command, self._folder / f"{name}.log", self._env)

@@ -77,11 +77,11 @@ def uv() -> str:
 class Tools:
     """Installs programs from PyPI, each into its own virtual environment."""
 
-    folder: Path
+    directory: Path
 
     def install(self, name: str, *requirements: str) -> Path:
         """Install the requirements if necessary, and return the environment's bin directory."""
-        venv = self.folder / name
+        venv = self.directory / name
         if not venv.exists():
             for command in (["venv", venv], ["pip", "install", "--python", venv, *requirements]):
                 result = run(uv(), "--quiet", *command, env=dict(os.environ), timeout=240)
@@ -95,7 +95,7 @@ class Host:
 
     harness: Harness
     http: str
-    folder: Path
+    directory: Path
 
     @property
     def env(self) -> dict[str, str]:
@@ -125,12 +125,14 @@ class Host:
 
     def start_script(self, member: LocalMember, env_file: Path) -> Path:
         """Write a script that starts etcd in the background with the member env, as a systemd unit would."""
-        script = self.folder / f"start-{member.name}"
+        script = self.directory / f"start-{member.name}"
         listen_flags = f"--listen-client-urls={member.client_url} --listen-peer-urls={member.peer_url}"
-        etcd = f"{member.binary} --data-dir={member.folder} {listen_flags} --advertise-client-urls={member.advertised}"
-        pid = self.folder / f"{member.name}.pid"
+        etcd = (
+            f"{member.binary} --data-dir={member.directory} {listen_flags} --advertise-client-urls={member.advertised}"
+        )
+        pid = self.directory / f"{member.name}.pid"
         script.write_text(
-            f"#!/bin/sh\nset -a && . {env_file} && exec setsid {etcd} >{self.folder}/etcd.log 2>&1 &\necho $! >{pid}\n"
+            f"#!/bin/sh\nset -a && . {env_file} && exec setsid {etcd} >{self.directory}/etcd.log 2>&1 &\necho $! >{pid}\n"
         )
         script.chmod(0o755)
         return script

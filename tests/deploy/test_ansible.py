@@ -55,24 +55,24 @@ class Play:
 
     def __init__(self, ansible, host, cluster, member):
         self.ansible, self.host, self.name = ansible, host, member.name
-        self.home = host.folder / "home"
+        self.home = host.directory / "home"
         self.home.mkdir()
         shutil.chown(self.home, 65534, 65534)
-        systemctl = host.folder / "bin" / "systemctl"
+        systemctl = host.directory / "bin" / "systemctl"
         systemctl.parent.mkdir()
-        systemctl.write_text(SYSTEMCTL.format(start=host.start_script(member, host.folder / "join.env")))
+        systemctl.write_text(SYSTEMCTL.format(start=host.start_script(member, host.directory / "join.env")))
         systemctl.chmod(0o755)
-        cluster.cleanups.append(lambda: host.kill_pid_in(host.folder / f"{member.name}.pid"))
-        self.sudoers = host.folder / "sudoers"
+        cluster.cleanups.append(lambda: host.kill_pid_in(host.directory / f"{member.name}.pid"))
+        self.sudoers = host.directory / "sudoers"
         self.sudoers.write_text(
-            f'Defaults secure_path="{host.folder}/bin:/usr/sbin:/usr/bin:/sbin:/bin"\nnobody ALL=(ALL) NOPASSWD: ALL\n'
+            f'Defaults secure_path="{host.directory}/bin:/usr/sbin:/usr/bin:/sbin:/bin"\nnobody ALL=(ALL) NOPASSWD: ALL\n'
         )
         self.given = {
             "ansible_connection": "local",
             "ansible_python_interpreter": sys.executable,
             "member_cluster": cluster.name,
             "member_peer_urls": [member.peer_url],
-            "member_env_file": str(host.folder / "join.env"),
+            "member_env_file": str(host.directory / "join.env"),
         }
 
     def run(self, *options, **variables):

@@ -62,7 +62,7 @@ def test_a_newcomer_replaces_a_dead_member(cluster, bare_debian, dist, tmp_path,
     assert ready.code == 0, ready
     if "ca-certificates" in NEEDS[way]:
         bare_debian.trust_proxy()
-    home = bare_debian.folder / "root"
+    home = bare_debian.directory / "root"
     shutil.rmtree(home)  # each way begins anew
     copy_repository(home / "memberflow")
     new, access = cluster.new_member("etcd-4"), cluster.access
@@ -80,4 +80,4 @@ def test_a_newcomer_replaces_a_dead_member(cluster, bare_debian, dist, tmp_path,
     assert done.code == 0, done
     assert "etcd-4 is a voter: etcd-1, etcd-2, etcd-3, etcd-4" in done.stderr
     assert "etcd-4 votes in prod, and the old member has left" in done.stdout
-    (bare_debian.folder / "etc" / "memberflow" / "clusters.toml").unlink()
+    (bare_debian.directory / "etc" / "memberflow" / "clusters.toml").unlink()

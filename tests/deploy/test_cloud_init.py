@@ -78,7 +78,7 @@ class Boot:
 
     def __init__(self, host, cluster, member):
         self.host, self.member = host, member
-        self.root = host.folder / "root"
+        self.root = host.directory / "root"
         for folder in ("etc/etcd", "run", "var/lib/etcd"):
             (self.root / folder).mkdir(parents=True, exist_ok=True)
         self.values = {"CLUSTER": cluster.name, "NAME": member.name, "PEER_URL": member.peer_url}

@@ -16,7 +16,7 @@ import pytest
 import yaml
 from provisioning import ROOT, run
 
-from memberflow.local.processes import Child, clean_environment
+from memberflow.local.processes import ChildProcess, clean_environment
 from support.harness.command import eventually
 from support.harness.etcd_tools import skip_unavailable
 
@@ -31,7 +31,7 @@ class Services:
     """The services of the file, as processes in a network of their own."""
 
     def __init__(self, folder: Path, etcd: Path) -> None:
-        self.folder = folder
+        self.directory = folder
         #: The programs that the images start.
         self._programs = {name: [str(etcd)] for name in SERVICES}
         self._programs["worker"] = ["memberflow"]
@@ -40,14 +40,14 @@ class Services:
         hosts.write_text("127.0.0.1 localhost\n" + "".join(f"{a} {name}\n" for name, a in self.addresses.items()))
         apart = ["unshare", "--net", "--mount", "--propagation", "private", "sh", "-ec"]
         own = 'ip link set lo up && mount --bind "$0" /etc/hosts && echo ready && exec sleep infinity'
-        self._network = Child([*apart, own, str(hosts)], folder / "network.log", clean_environment())
+        self._network = ChildProcess([*apart, own, str(hosts)], folder / "network.log", clean_environment())
         self._running = [self._network]
         eventually(lambda: "ready" in (folder / "network.log").read_text(), "the network")
 
     def start(self, name: str, **more: str) -> None:
         words = [self._here(name, word) for word in SERVICES[name].get("command", [])]
         command = self.among([*self._programs[name], *words])
-        self._running.append(Child(command, self.folder / f"{name}.log", {**self.env(name), **more}))
+        self._running.append(ChildProcess(command, self.directory / f"{name}.log", {**self.env(name), **more}))
 
     def among(self, command: list[str]) -> list[str]:
         """The command as one that is in the network of the services."""
@@ -61,9 +61,9 @@ class Services:
 
     def _here(self, name: str, value: str) -> str:
         """A value of the file. Its volumes are folders of this test, and each etcd listens at its own address."""
-        (self.folder / name).mkdir(exist_ok=True)
+        (self.directory / name).mkdir(exist_ok=True)
         for inside in ("/var/lib/etcd", "/tmp"):
-            value = value.replace(inside, str(self.folder / name))
+            value = value.replace(inside, str(self.directory / name))
         return value.replace("0.0.0.0", self.addresses[name]) if name.startswith("etcd") else value
 
     def is_healthy(self, name: str) -> bool:
@@ -74,7 +74,7 @@ class Services:
 
     def stop(self) -> None:
         for child in reversed(self._running):
-            child.end(patience=20)
+            child.terminate(timeout=20)
 
 
 @pytest.fixture

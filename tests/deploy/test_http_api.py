@@ -25,7 +25,7 @@ def test_the_lines_of_the_reference_make_a_voter(host, harness):
     start, member_env, end = start.split("\n# ")
 
     def shell(lines):
-        return host.run("sh", "-ec", f"{LINES}{address}\n{lines}", cwd=host.folder)
+        return host.run("sh", "-ec", f"{LINES}{address}\n{lines}", cwd=host.directory)
 
     def ask(lines):
         ran = shell(lines)
@@ -34,7 +34,7 @@ def test_the_lines_of_the_reference_make_a_voter(host, harness):
 
     assert ask(start)[0]["runId"] == ask(start)[0]["runId"], "the second one attaches"
     eventually(lambda: shell(f"# {member_env}").code == 0, "the values for the first start")
-    host.start_member(new, host.folder / "join.env")
+    host.start_member(new, host.directory / "join.env")
     eventually(lambda: new.name in host.voters(cluster), "the new member to vote")
     is_over = "WORKFLOW_EXECUTION_STATUS_COMPLETED"
     eventually(lambda: ask(f"# {end}")[0]["workflowExecutionInfo"]["status"] == is_over, "the end")

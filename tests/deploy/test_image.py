@@ -34,7 +34,7 @@ def base(docker, bare_debian, tmp_path_factory):
     bare_debian.trust_proxy()
     archive = tmp_path_factory.mktemp("base") / "base.tar"
     left_out = [f"--exclude=./{folder}/*" for folder in ("proc", "dev", "tmp", "var/cache/apt", "var/lib/apt/lists")]
-    subprocess.run(["tar", "-C", bare_debian.folder, *left_out, "-cf", archive, "."], check=True, timeout=MINUTES)
+    subprocess.run(["tar", "-C", bare_debian.directory, *left_out, "-cf", archive, "."], check=True, timeout=MINUTES)
     name = f"memberflow-base-{uuid4().hex[:8]}"
     imported = docker("import", *(f"--change=ENV {key}={path}" for key, path in PROXY.items()), archive, name)
     assert imported.code == 0, imported

@@ -17,7 +17,7 @@ import pytest
 import yaml
 from provisioning import ROOT, Host, run
 
-from memberflow.local.processes import Child
+from memberflow.local.processes import ChildProcess
 from memberflow.settings import cache_dir
 from support.harness.command import eventually
 from support.harness.core import Harness
@@ -86,7 +86,7 @@ class Node:
     kubeadm: Path
     name: str
     number: int
-    etcd: Child | None = None
+    etcd: ChildProcess | None = None
 
     def __post_init__(self) -> None:
         for folder in ("bin", "etc/kubernetes/pki/etcd"):
@@ -107,7 +107,7 @@ class Node:
 
     @property
     def root(self) -> Path:
-        return self.host.folder / self.name
+        return self.host.directory / self.name
 
     @property
     def manifest(self) -> Path:
@@ -132,11 +132,11 @@ class Node:
         _, *args = yaml.safe_load(self.manifest.read_text())["spec"]["containers"][0]["command"]
         args = [arg.replace("127.0.0.1", f"127.0.0.{self.number}") for arg in args]
         args = [f"{arg},SetMemberLocalAddr=true" if arg.startswith("--feature-gates=") else arg for arg in args]
-        self.etcd = Child(["chroot", str(self.root), "/bin/etcd", *args], self.root / "etcd.log")
+        self.etcd = ChildProcess(["chroot", str(self.root), "/bin/etcd", *args], self.root / "etcd.log")
 
     def stop(self) -> None:
         if self.etcd:
-            self.etcd.end()
+            self.etcd.terminate()
         self._ip("del")
 
     def _ip(self, act: str) -> None:
@@ -249,7 +249,7 @@ def join_by_kubeadm(new: Node, admin_conf: str) -> None:
     (new.root / "etc/kubernetes/admin.conf").write_text(admin_conf)
     join = ("join", "phase", "etcd-join", "--control-plane", "--node-name", new.name)
     address = ("--apiserver-advertise-address", new.address)
-    joining = Child([str(new.root / "bin" / "kubeadm"), *join, *address], new.root / "join.log")
+    joining = ChildProcess([str(new.root / "bin" / "kubeadm"), *join, *address], new.root / "join.log")
     written = lambda: new.manifest.exists() and new.manifest.read_text().endswith("status: {}\n")  # noqa: E731
     eventually(lambda: written() or joining.exit_code() is not None, "the manifest")
     assert written(), joining.last_lines()

@@ -28,7 +28,7 @@ class Plugged:
         self.harness = harness
         self.queue = queue
         self.plugin = {"PYTHONPATH": path, "MEMBERFLOW_PLUGINS": plugin, "MEMBERFLOW_TASK_QUEUE": queue, **env}
-        self.worker = WorkerProcess(harness.folder, harness.server.address, harness.clusters_file, self.plugin)
+        self.worker = WorkerProcess(harness.directory, harness.server.address, harness.clusters_file, self.plugin)
 
     def __enter__(self):
         self.harness.write_clusters_file()
@@ -93,7 +93,7 @@ def test_temporal_keeps_nothing_readable(encrypted, codec, harness, cluster, tmp
     new, requester = cluster.new_member(), f"carol-{uuid4()}"
     joined = encrypted.join(cluster, new, tmp_path, "--requested-by", requester)
     assert joined.code == 0, joined
-    kept = b"".join(path.read_bytes() for path in harness.server.folder.glob("temporal.db*"))
+    kept = b"".join(path.read_bytes() for path in harness.server.directory.glob("temporal.db*"))
     workflow_id = change_id(cluster.name, "join", new.name)
     assert workflow_id.encode() in kept, "this search finds nothing at all"
     assert requester.encode() not in kept

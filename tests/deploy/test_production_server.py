@@ -11,8 +11,8 @@ from pathlib import Path
 
 import pytest
 from production_temporal import BUILD_TIMEOUT, ProductionTemporal
-from guarantees.test_guarantees import *  # noqa: F403
 
+from guarantees.test_guarantees import *  # noqa: F403
 from memberflow.client.connect import connect, recent_pollers
 from memberflow.client.errors import UNAVAILABLE
 from memberflow.settings import Settings

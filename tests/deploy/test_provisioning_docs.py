@@ -16,7 +16,7 @@ def block_with(text):
 
 def run_block(block, host, cluster, member):
     """Runs a block of the page in a shell, on this test's cluster, member and folder; the first failure ends it."""
-    env_file = host.folder / "join.env"
+    env_file = host.directory / "join.env"
     changes = {
         "prod": cluster.name,
         "etcd-4": member.name,
@@ -24,7 +24,7 @@ def run_block(block, host, cluster, member):
         "/etc/etcd/join.env": str(env_file),
         "systemctl start etcd": str(host.start_script(member, env_file)),
     }
-    cluster.cleanups.append(lambda: host.kill_pid_in(host.folder / f"{member.name}.pid"))
+    cluster.cleanups.append(lambda: host.kill_pid_in(host.directory / f"{member.name}.pid"))
     script = re.sub("|".join(map(re.escape, changes)), lambda found: changes[found[0]], block)
     return host.run("sh", "-ec", script)
 
@@ -42,11 +42,11 @@ def test_the_lines_for_a_list_run(host, harness):
     """Copied from the page, on a list of the members as they are: nothing is to be done, and each says so."""
     cluster = harness.cluster()
     members = "".join(f"{member.name} {member.peer_url}\n" for member in cluster.members)
-    (host.folder / "members.txt").write_text(members)
-    changes = {" prod ": f" {cluster.name} ", "etcd-5": cluster.members[0].name, "/etc/etcd": str(host.folder)}
+    (host.directory / "members.txt").write_text(members)
+    changes = {" prod ": f" {cluster.name} ", "etcd-5": cluster.members[0].name, "/etc/etcd": str(host.directory)}
     script = re.sub("|".join(changes), lambda found: changes[found[0]], block_with("memberflow apply"))
     before = len(cluster.changes())
-    done = host.run("sh", "-ec", script, cwd=host.folder)
+    done = host.run("sh", "-ec", script, cwd=host.directory)
     assert (done.code, done.stdout.count(" already")) == (0, 3), done
     assert len(cluster.changes()) == before
 
@@ -54,7 +54,7 @@ def test_the_lines_for_a_list_run(host, harness):
 def test_a_shell_reads_the_file_as_the_page_says(host):
     """A value with blanks and quotes stays one value."""
     (line,) = re.findall(r"`(set -a; [^`]+)`", PAGE)
-    file = host.folder / "join.env"
+    file = host.directory / "join.env"
     file.write_text("ETCD_NAME='a b'\n")
     read = host.run("sh", "-ec", line.replace("/etc/etcd/join.env", str(file)) + "; sh -c 'echo \"$ETCD_NAME\"'")
     assert read.stdout == "a b\n"

@@ -37,8 +37,8 @@ def test_its_commands_run_in_one_shell(host, harness, hook):
     """The first failure ends the shell. Before some of the commands a voter dies, or a join begins."""
     cluster = harness.cluster(fresh=True)
     new, later = cluster.new_member("etcd-4"), cluster.new_member("etcd-5")
-    cluster.cleanups.append(lambda: host.kill_pid_in(host.folder / "etcd-4.pid"))
-    (host.folder / "etcdctl").symlink_to(tool("etcdctl"))
+    cluster.cleanups.append(lambda: host.kill_pid_in(host.directory / "etcd-4.pid"))
+    (host.directory / "etcdctl").symlink_to(tool("etcdctl"))
     scenes = {
         "memberflow replace prod": f"kill -9 {cluster.members[2].process.pid}\n",
         "memberflow cancel prod": f"memberflow join prod etcd-5 --peer-url {later.peer_url} --until added\n",
@@ -49,15 +49,15 @@ def test_its_commands_run_in_one_shell(host, harness, hook):
         "https://10.0.0.14:2379": new.client_url,
         "https://10.0.0.14:2380": new.peer_url,
         "https://hooks.example/etcd": hook[0],
-        "systemctl start etcd": str(host.start_script(new, host.folder / "join.env")),
+        "systemctl start etcd": str(host.start_script(new, host.directory / "join.env")),
         " prod ": f" {cluster.name} ",
     }
     script = "".join(next((scenes[text] for text in scenes if text in block), "") + block for block in BLOCKS)
     for old, now in changes.items():
         assert old in script, old
         script = script.replace(old, now)
-    path = f"{host.folder}:{host.env['PATH']}"
-    done = host.run("sh", "-exc", script, cwd=host.folder, timeout=MINUTES, PATH=path)
+    path = f"{host.directory}:{host.env['PATH']}"
+    done = host.run("sh", "-exc", script, cwd=host.directory, timeout=MINUTES, PATH=path)
     assert done.code == 0, done
     assert host.voters(cluster) == {"etcd-1", "etcd-2", "etcd-4"}
     assert ['"replaced"' in text for text in hook[1]] == [True]

@@ -48,7 +48,7 @@ def test_the_service_answers_where_setup_ran_before(bare_debian, clusters, serve
     [add] = re.findall(r"`(env -u [^`]+)`", page)
     [loop] = re.findall(r"^for .*?^done$", install, re.MULTILINE | re.DOTALL)
     second = " ".join(f"{name}={shlex.quote(value)}" for name, value in etcdctl(clusters[1]).items())
-    metrics, queue, home = f"127.0.0.1:{free_port()}", uuid4().hex, bare_debian.folder / "root"
+    metrics, queue, home = f"127.0.0.1:{free_port()}", uuid4().hex, bare_debian.directory / "root"
     shutil.rmtree(home)
     copy_repository(home)
     (home / "temporal.toml").write_text(f'[profile.default]\naddress = "{server.address}"\n')

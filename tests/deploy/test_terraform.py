@@ -39,8 +39,8 @@ class Terraform:
 
     def __init__(self, host, cluster):
         self.host = host
-        self.folder = host.folder / "configuration"
-        shutil.copytree(TERRAFORM, self.folder / "terraform")
+        self.directory = host.directory / "configuration"
+        shutil.copytree(TERRAFORM, self.directory / "terraform")
         values = {
             "BOOT": str(self._boot_script(cluster.name)),
             "CLUSTER": cluster.name,
@@ -49,20 +49,20 @@ class Terraform:
             "ADDRESS_OF_EACH": ADDRESS.replace("ID", "each.id"),
         }
         text = re.sub("|".join(values), lambda found: values[found[0]], MACHINES)
-        (self.folder / "main.tf").write_text(text)
+        (self.directory / "main.tf").write_text(text)
         cluster.cleanups.append(self._switch_off)
         self.run("init")
 
     def run(self, *words, machines=("web-6",)):
-        (self.folder / "terraform.tfvars.json").write_text(json.dumps({"machines": machines}))
-        done = self.host.run(BINARY, *words, "-input=false", "-no-color", cwd=self.folder)
+        (self.directory / "terraform.tfvars.json").write_text(json.dumps({"machines": machines}))
+        done = self.host.run(BINARY, *words, "-input=false", "-no-color", cwd=self.directory)
         assert done.code == 0, done
 
     def _boot_script(self, cluster):
         """Runs the lines of the example in the background. Its arguments are the machine's ID and address."""
         example = (TERRAFORM / "main.tf").read_text()
         lines = re.findall(r"^#   (until .*|systemctl .*)$", example, re.MULTILINE)
-        folder = self.host.folder
+        folder = self.host.directory
         etcd = (
             f"set -a; . {folder}/$1.env; exec {self.host.harness.binary} --data-dir {folder}/$1.etcd"
             " --listen-peer-urls http://$2:2380 --listen-client-urls http://$2:2379 --advertise-client-urls http://$2:2379"
@@ -81,7 +81,7 @@ class Terraform:
         return script
 
     def _switch_off(self):
-        for file in self.host.folder.glob("*.pid"):
+        for file in self.host.directory.glob("*.pid"):
             self.host.kill_pid_in(file)
 
 

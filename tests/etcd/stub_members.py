@@ -15,11 +15,11 @@ from memberflow.etcd.stubs import rpc_pb2, rpc_pb2_grpc
 from memberflow.local import loopback
 from memberflow.local.etcd_cluster import LocalMember
 from memberflow.membership.errors import ClusterUnreachable
-from memberflow.membership.etcd import Access
+from memberflow.membership.etcd import ConnectionConfig
 
 
 def client(*endpoints, **overrides):
-    return nullcontext(EtcdClient(Access(tuple(endpoints), **overrides)))
+    return nullcontext(EtcdClient(ConnectionConfig(tuple(endpoints), **overrides)))
 
 
 def try_check_status(etcd):

@@ -22,7 +22,7 @@ from memberflow.etcd.rpc import RpcClient, Token
 from memberflow.etcd.stubs import rpc_pb2
 from memberflow.local.etcd_cluster import LocalMember
 from memberflow.membership.errors import ClusterUnreachable, InvalidConfiguration
-from memberflow.membership.etcd import Access
+from memberflow.membership.etcd import ConnectionConfig
 from memberflow.membership.etcd_errors import Kind
 from memberflow.membership.model import build_member_env
 from support.checks.etcd_errors import raises_etcd_error
@@ -36,13 +36,13 @@ def test_auth_with_a_token_that_expires(guarded, tmp_path):
     """It is renewed, and the read that found it expired is repeated; the change after it is sent once."""
     with client(guarded.client_url, username="root", password_file=tmp_path / "password") as etcd:
         assert etcd.check_status().leader
-        first = etcd._calls.token
+        first = etcd._rpc.token
         # Whoever asks whether a token is still good renews it: so ask seldom.
         time.sleep(3)
         eventually(lambda: is_token_expired(guarded, first.message), "the token to expire", pause=3)
         member = etcd.check_status() and etcd.add_learner(("http://127.0.0.1:7",), 5)
         assert member.is_learner
-        assert first != etcd._calls.token
+        assert first != etcd._rpc.token
 
 
 def test_a_token_lost_by_a_restart(guarded, tmp_path):
@@ -115,7 +115,7 @@ def test_without_auth_everybody_may_change_members(single):
 
 def test_a_change_whose_token_is_missing_is_not_told_to_name_a_user(guarded, tmp_path):
     """The file names one. The next look gets a token, so the change goes on."""
-    calls = RpcClient(Access((guarded.client_url,), username="root", password_file=tmp_path / "password"))
+    calls = RpcClient(ConnectionConfig((guarded.client_url,), username="root", password_file=tmp_path / "password"))
     with raises_etcd_error(Kind.InvalidAuthToken):
         calls.send(guarded.client_url, "MemberPromote", rpc_pb2.MemberPromoteRequest(ID=1), 2)
 
@@ -167,7 +167,7 @@ def test_an_advertised_url_without_tls_gets_neither_password_nor_token(guarded, 
 def test_a_change_is_not_sent_with_a_token_to_an_advertised_url_without_tls(root):
     """The leader is not among the configured endpoints: the call would say the token to whatever listens there."""
     leader = stub_with_anonymous_reads(rpc_pb2.AuthenticateResponse(token="good"))
-    calls = RpcClient(Access(("http://127.0.0.1:1",), **root))
+    calls = RpcClient(ConnectionConfig(("http://127.0.0.1:1",), **root))
     calls.token = Token("good", time.monotonic())
     with raises_etcd_error(Kind.Untrusted):
         calls.send(leader.url, "MemberPromote", rpc_pb2.MemberPromoteRequest(ID=1), 2)
@@ -177,7 +177,7 @@ def test_a_change_is_not_sent_with_a_token_to_an_advertised_url_without_tls(root
 
 def test_remembered_urls_get_the_password_only_with_tls(root):
     """A change carries them, and a forged request could name any."""
-    calls = RpcClient(Access(("http://127.0.0.1:1",), **root))
+    calls = RpcClient(ConnectionConfig(("http://127.0.0.1:1",), **root))
     server = stub_with_anonymous_reads(rpc_pb2.AuthenticateResponse(token="good"))
     with raises_etcd_error(Kind.Unreachable):
         calls.authenticate(["http://127.0.0.1:1", server.url])
@@ -190,7 +190,7 @@ def test_remembered_urls_get_the_password_only_with_tls(root):
 def test_https_alone_proves_no_cluster(root, ca):
     """Everyone can get a certificate of the system's CAs: without a CA of its own, a cluster's secrets went there."""
     endpoint, stranger = "http://127.0.0.1:1", "https://stranger.example:2379"
-    calls = RpcClient(Access((endpoint,), ca=ca, **root))
+    calls = RpcClient(ConnectionConfig((endpoint,), ca=ca, **root))
     calls.token = Token("good", time.monotonic())
     assert bool(calls._token_for(stranger)) is (ca is not None)
     assert calls._token_for(endpoint) == [("token", "good")]
@@ -201,7 +201,7 @@ def test_a_change_never_authenticates(guarded, root, monkeypatch):
     urls = (f"http://127.0.0.1:{port}" for port in (7, 9))
     with client(guarded.client_url, **root) as etcd:
         etcd.check_status()
-        etcd._calls.token = None
+        etcd._rpc.token = None
         before = authenticate_count(guarded)
         with raises_etcd_error(Kind.InvalidAuthToken):
             etcd.add_learner((next(urls),), 5)
@@ -221,7 +221,7 @@ def test_a_token_that_a_change_finds_refused_is_asked_for_anew(guarded, root):
     """By the look before the next one."""
     with client(guarded.client_url, **root) as etcd:
         etcd.check_status()
-        etcd._calls.token = Token("forgotten", time.monotonic())
+        etcd._rpc.token = Token("forgotten", time.monotonic())
         with raises_etcd_error(Kind.InvalidAuthToken):
             etcd.promote("abc", 5)
         etcd.check_status()

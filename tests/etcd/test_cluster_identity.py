@@ -36,7 +36,7 @@ def others():
 def test_another_clusters_answers_are_never_evidence(ours, others):
     """The endpoints belong to two clusters: a change sees its own alone, and without a change it is an error."""
     with client(others.url, ours.url) as etcd:
-        status = etcd.expecting("c0ffee").check_status()
+        status = etcd.pinned_to("c0ffee").check_status()
         assert (status.cluster_id, [*status.statuses]) == ("c0ffee", ["a"])
         with pytest.raises(WrongCluster):
             etcd.check_status()
@@ -45,7 +45,7 @@ def test_another_clusters_answers_are_never_evidence(ours, others):
 def test_a_look_in_which_only_another_cluster_answers_fails(others):
     """A DNS name that moved, say: what answers there is not the cluster of this change."""
     with client(others.url) as etcd, pytest.raises(WrongCluster, match="for cluster bad, not for cluster c0ffee"):
-        etcd.expecting("c0ffee").check_status()
+        etcd.pinned_to("c0ffee").check_status()
 
 
 def test_an_id_in_the_clusters_file_holds_from_the_first_look(others):
@@ -55,7 +55,7 @@ def test_an_id_in_the_clusters_file_holds_from_the_first_look(others):
     with client(others.url, cluster_id="0BAD") as etcd:
         assert etcd.check_status().cluster_id == "bad"
         with pytest.raises(WrongCluster, match="began on cluster c0ffee, and the clusters file says cluster_id bad"):
-            etcd.expecting("c0ffee").check_status()
+            etcd.pinned_to("c0ffee").check_status()
 
 
 def test_a_change_finds_its_cluster_where_its_voters_were(ours):
@@ -64,7 +64,7 @@ def test_a_change_finds_its_cluster_where_its_voters_were(ours):
     with client(gone) as etcd:
         with pytest.raises(ClusterUnreachable):
             etcd.check_status()
-        assert etcd.expecting("c0ffee", also=[ours.url]).check_status().readers == ("a",)
+        assert etcd.pinned_to("c0ffee", extra_endpoints=[ours.url]).check_status().readers == ("a",)
         with pytest.raises(ClusterUnreachable):
             etcd.check_status()
 
@@ -72,16 +72,16 @@ def test_a_change_finds_its_cluster_where_its_voters_were(ours):
 def test_a_remembered_url_of_another_cluster_is_no_evidence(ours, others):
     """The address was given to somebody else meanwhile."""
     with client(ours.url) as etcd:
-        status = etcd.expecting("c0ffee", also=[others.url]).check_status()
+        status = etcd.pinned_to("c0ffee", extra_endpoints=[others.url]).check_status()
     assert (status.cluster_id, status.readers) == ("c0ffee", ("a",))
 
 
 def test_a_change_acts_on_its_own_look(ours, others):
     """Another change of the same name looked at another cluster in between: its leader is not sent this act."""
     with client(ours.url) as etcd:
-        change = etcd.expecting("c0ffee")
+        change = etcd.pinned_to("c0ffee")
         change.check_status()
-        other = etcd.expecting("bad", also=[others.url])
+        other = etcd.pinned_to("bad", extra_endpoints=[others.url])
         other._access = replace(other._access, endpoints=(others.url,))
         assert other.check_status().cluster_id == "bad"
         with raises_etcd_error(Kind.Unrecognized):
@@ -93,7 +93,7 @@ def test_without_an_expected_id_nothing_else_is_asked(ours):
     """An address from a request proves nothing by itself."""
     silent = StubMember(lambda *_: "not here")
     with client(ours.url) as etcd:
-        etcd.expecting("", also=[silent.url]).check_status()
+        etcd.pinned_to("", extra_endpoints=[silent.url]).check_status()
     assert silent.requests == []
     silent.close()
 
@@ -106,11 +106,11 @@ def test_a_member_that_left_is_remembered_and_not_asked(monkeypatch):
     ours = stub_voter(OURS, 0xA, MemberList=rpc_pb2.MemberListResponse(header=header, members=rows))
     page = b'{"raft.status": {"progress": {"a": {"match": 1, "state": "StateReplicate"}}}}'
     with client(ours.url) as etcd:
-        monkeypatch.setattr(etcd._calls, "page", lambda *_: Page(page))
+        monkeypatch.setattr(etcd._rpc, "page", lambda *_: Page(page))
         assert [m.id for m in etcd.check_status().voters] == ["a"]
         asked = gone.count("Status")
-        monkeypatch.setattr(etcd._calls, "page", lambda *_: Page())
-        assert [m.id for m in etcd.expecting("c0ffee").check_status().voters] == ["a"]
+        monkeypatch.setattr(etcd._rpc, "page", lambda *_: Page())
+        assert [m.id for m in etcd.pinned_to("c0ffee").check_status().voters] == ["a"]
         assert gone.count("Status") == asked
     gone.close()
     ours.close()

@@ -20,7 +20,7 @@ from memberflow.etcd.rpc import RpcClient
 from memberflow.etcd.stubs import rpc_pb2
 from memberflow.local.processes import free_port
 from memberflow.membership.errors import MemberflowError
-from memberflow.membership.etcd import Access
+from memberflow.membership.etcd import ConnectionConfig
 from memberflow.membership.etcd_errors import Kind
 from support.checks.etcd_errors import raises_etcd_error
 from support.harness.command import eventually
@@ -246,7 +246,7 @@ def test_a_certificate_that_cannot_be_seen(tmp_path):
     ca, cert, key = common_name_only("localhost")
     (tmp_path / "ca").write_bytes(ca)
     server = Shown(tmp_path, cert, key, hangs_up=2)
-    calls = RpcClient(Access((server.url,), ca=tmp_path / "ca"))
+    calls = RpcClient(ConnectionConfig((server.url,), ca=tmp_path / "ca"))
     with raises_etcd_error(Kind.Unreachable):
         calls.send(server.url, "MemberPromote", rpc_pb2.MemberPromoteRequest(ID=1), 2)
     assert server.received == b""
@@ -261,7 +261,7 @@ def test_a_name_in_the_cn_alone_is_not_accepted(tmp_path):
     text = "its certificate CN=localhost has no subject alternative name, and a CN is not accepted"
     assert told(server.url, ca=tmp_path / "ca") == f"{server.url}: {text}"
     (tmp_path / "password").write_text("secret")
-    access = Access((server.url,), ca=tmp_path / "ca", username="root", password_file=tmp_path / "password")
+    access = ConnectionConfig((server.url,), ca=tmp_path / "ca", username="root", password_file=tmp_path / "password")
     calls = RpcClient(access)
     for call in (
         lambda: calls.send(server.url, "MemberPromote", rpc_pb2.MemberPromoteRequest(ID=1), 2),

@@ -8,7 +8,7 @@ from stub_members import client
 
 from memberflow.etcd import connection, rpc
 from memberflow.etcd.client import EtcdClient
-from memberflow.membership.etcd import Access
+from memberflow.membership.etcd import ConnectionConfig
 from support.harness.command import eventually
 
 
@@ -32,7 +32,7 @@ def test_an_unused_cluster_costs_no_file(single, monkeypatch):
 
 def test_a_replaced_client_keeps_no_connection(single):
     """Its certificates were renewed."""
-    etcd = EtcdClient(Access((single.client_url,)))
+    etcd = EtcdClient(ConnectionConfig((single.client_url,)))
     etcd.check_status()
     assert connections(single)
     del etcd

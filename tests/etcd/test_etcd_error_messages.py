@@ -64,7 +64,7 @@ class World:
 
     def logged(self, member, text):
         """The text, once the member has logged it. Then its machine is empty."""
-        log = self.etcd[member].folder / "etcd.log"
+        log = self.etcd[member].directory / "etcd.log"
         eventually(lambda: text in log.read_text(), f"the log to say: {text}", 20)
         self.etcd[member].kill()
         shutil.rmtree(log.parent)
@@ -129,21 +129,21 @@ def start_a_removed_member(world, text):
 
 def start_a_voter_without_its_data(world, text, state="new"):
     world.etcd[2].kill()
-    shutil.rmtree(world.etcd[2].folder, ignore_errors=True)
+    shutil.rmtree(world.etcd[2].directory, ignore_errors=True)
     world.start(2, 0, 1, 2, state=state)
     return world.logged(2, text)
 
 
 def start_with_a_flag_beside_the_environment(world, text):
     world.etcd[4].kill()  # it served the scene of the only member
-    shutil.rmtree(world.etcd[4].folder)
+    shutil.rmtree(world.etcd[4].directory)
     world.etcd[4].flags = ("--name=another",)
     world.start(4, 4, state="new")
     return world.logged(4, text)
 
 
 def start_with_a_file(world, text):
-    file = world.etcd[4].folder.parent / "etcd.yaml"
+    file = world.etcd[4].directory.parent / "etcd.yaml"
     file.write_text(f"data-dir: {file.parent}/of-the-file\nlisten-client-urls: {world.etcd[4].client_url}\n")
     world.etcd[4].flags = (f"--config-file={file}",)
     world.start(4, 4, state="new")

@@ -112,6 +112,6 @@ def test_a_list_of_thousands_costs_no_thousand_connections(cluster):
     with client(*cluster.urls) as etcd:
         for _ in range(2):
             status = etcd.check_status()
-        opened = len(etcd._calls._connections)
+        opened = len(etcd._rpc._connections)
     assert len(status.members) == 2003
     assert opened < 100

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from memberflow.local.etcd_cluster import LocalFailure, LocalMember, bootstrap
+from memberflow.local.etcd_cluster import LocalMember, LocalStartupError, bootstrap
 from memberflow.local.processes import claimed_ports, free_port
 
 
@@ -39,7 +39,7 @@ def test_a_cluster_that_does_not_come_up_leaves_no_process(etcd_binary, tmp_path
     members = [LocalMember(f"etcd-{n}", etcd_binary, tmp_path / f"etcd-{n}") for n in (1, 2, 3)]
     with (
         socket.create_server(("127.0.0.1", members[1].peer_port)),
-        pytest.raises(LocalFailure, match="address already in use"),
+        pytest.raises(LocalStartupError, match="address already in use"),
     ):
         bootstrap(members, "taken")
     started = [m.process for m in members if m.process]

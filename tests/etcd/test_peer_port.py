@@ -101,8 +101,8 @@ def test_an_https_peer_must_be_certified_by_the_clusters_authority(serve, tmp_pa
         known.cert_pem.write_to_path(tmp_path / name)
     url = server.url.replace("http:", "https:")
     assert asked(url, ca=tmp_path / "own") == "c0ffee"
-    with raises_etcd_error(Kind.Guarded, match="unable to get local issuer certificate"):
+    with raises_etcd_error(Kind.ClientCertRequired, match="unable to get local issuer certificate"):
         asked(url, ca=tmp_path / "other")
     context.verify_mode = ssl.CERT_REQUIRED  # as members with mTLS have it
-    with raises_etcd_error(Kind.Guarded):
+    with raises_etcd_error(Kind.ClientCertRequired):
         asked(url, ca=tmp_path / "own")

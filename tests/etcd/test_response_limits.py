@@ -12,7 +12,7 @@ import pytest
 from stub_members import StubMember, client, stub_voter
 
 from memberflow.etcd import connection
-from memberflow.etcd.connection import MAX_PAGE_BYTES, connection_refused, get
+from memberflow.etcd.connection import MAX_PAGE_BYTES, connection_refused, http_get
 from memberflow.etcd.parsing import read_progress
 from memberflow.etcd.rpc import MAX_URLS, Page
 from memberflow.etcd.stubs import rpc_pb2
@@ -76,7 +76,7 @@ def test_a_byte_now_and_then_holds_nobody(pieces):
     threads = threading.active_count()
     started = time.monotonic()
     with pytest.raises(TimeoutError):
-        get(f"http://127.0.0.1:{liar.port}", "/debug/vars", None, 0.3)
+        http_get(f"http://127.0.0.1:{liar.port}", "/debug/vars", None, 0.3)
     assert 0.25 < time.monotonic() - started < 1
     liar.close()
     eventually(lambda: threading.active_count() <= threads, "the end of the thread", 5)
@@ -87,7 +87,7 @@ def test_an_answer_without_an_end_fills_no_memory(length):
     """The member would send gigabytes; a little more than the limit is read, and the connection is closed."""
     liar = Liar(HEAD + length.encode() + b"\r\n\r\n", *[bytes(65536)] * 1000)
     with pytest.raises(OSError, match="more than"):
-        get(f"http://127.0.0.1:{liar.port}", "/debug/vars", None, 5)
+        http_get(f"http://127.0.0.1:{liar.port}", "/debug/vars", None, 5)
     liar.close()
     assert liar.sent < 2 * MAX_PAGE_BYTES + 8 * 1024 * 1024  # the system's own buffers
 
@@ -98,7 +98,7 @@ def test_a_resolver_that_hangs_holds_nobody(monkeypatch):
     monkeypatch.setattr(socket, "getaddrinfo", lambda *_, **__: answer.wait(30))
     started = time.monotonic()
     with pytest.raises(TimeoutError):
-        get("http://etcd.example:2379", "/debug/vars", None, 0.1)
+        http_get("http://etcd.example:2379", "/debug/vars", None, 0.1)
     assert not connection_refused("http://etcd.example:2379", 0.1)
     assert time.monotonic() - started < 1
     answer.set()
@@ -154,7 +154,7 @@ def test_a_page_of_another_shape_is_none(pieces):
     liar = Liar(*pieces)
     started = time.monotonic()
     with suppress(OSError, HTTPException):
-        assert read_progress(get(f"http://127.0.0.1:{liar.port}", "/debug/vars", None, 1)[1]) == {}
+        assert read_progress(http_get(f"http://127.0.0.1:{liar.port}", "/debug/vars", None, 1)[1]) == {}
     assert time.monotonic() - started < 3
     liar.close()
 
@@ -197,10 +197,10 @@ def test_a_member_that_left_takes_no_time_from_a_silent_learner(monkeypatch):
     server = stub_voter(1, 2, MemberList=rpc_pb2.MemberListResponse(header=header, members=rows))
     log = b'{"match": 1, "state": "StateReplicate"}'
     monkeypatch.setattr("memberflow.etcd.client.STATUS_CHECK_DEADLINE", 1.25)
-    monkeypatch.setattr("memberflow.etcd.status_check.DEADLINE", 0.5)
+    monkeypatch.setattr("memberflow.etcd.status_check.REQUEST_TIMEOUT", 0.5)
     with client(server.url) as etcd:
         page = b'{"raft.status": {"progress": {"2": %b, "4": %b}}}' % (log, log)
-        monkeypatch.setattr(etcd._calls, "page", lambda *_: Page(page))
+        monkeypatch.setattr(etcd._rpc, "page", lambda *_: Page(page))
         for _ in range(2):
             assert [m.id for m in etcd.check_status().voters] == ["2"]
     release.set()
@@ -212,5 +212,7 @@ def test_a_forged_order_leads_to_few_addresses():
     """An order names URLs at which the cluster may be. Each costs the worker a connection."""
     with client("http://127.0.0.1:1") as etcd:
         with pytest.raises(ClusterUnreachable):
-            etcd.expecting("c0ffee", also=[f"http://127.0.0.1:{port}" for port in range(1, 1000)]).check_status()
-        assert len(etcd._calls._connections) <= MAX_URLS + 1
+            etcd.pinned_to(
+                "c0ffee", extra_endpoints=[f"http://127.0.0.1:{port}" for port in range(1, 1000)]
+            ).check_status()
+        assert len(etcd._rpc._connections) <= MAX_URLS + 1

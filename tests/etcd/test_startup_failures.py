@@ -50,7 +50,7 @@ def test_a_voter_that_never_started(single, etcd_binary, tmp_path):
         etcd.check_status()
         new = LocalMember("new", etcd_binary, tmp_path / "new")
         request = rpc_pb2.MemberAddRequest(peerURLs=[new.peer_url], isLearner=False)
-        etcd._calls.send(single.client_url, "MemberAdd", request, 5)
+        etcd._rpc.send(single.client_url, "MemberAdd", request, 5)
         with pytest.raises(ClusterUnreachable, match="was added as a voter, and never started") as lost:
             etcd.check_status()
         new.start(dict(value.split("=", 1) for value in lost.value.hint.split() if value.startswith("ETCD_")))

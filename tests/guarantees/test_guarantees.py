@@ -142,7 +142,7 @@ def test_secrets_stay_with_the_worker(harness, tmp_path):
     assert new.name in " ".join(said)
     assert any(new.name in text for text in kept)
     assert new.name in logged
-    for place in (*said, *kept, logged, *files(harness.folder / cluster.name)):
+    for place in (*said, *kept, logged, *files(harness.directory / cluster.name)):
         assert PASSWORD not in place
         assert WRONG not in place
 

@@ -32,7 +32,7 @@ async def test_it_is_not_called_a_missing_worker(temporal):
 
         async def failing():
             seen = await read_change_status(temporal, join)
-            return seen if seen.run.fails else None
+            return seen if seen.run.workflow_task_failing else None
 
         seen = await until(failing, "the third attempt")
         assert str(describe_progress(seen)).startswith("the join of old: the workers fail at its next step")

@@ -11,14 +11,14 @@ from memberflow.client.start import start
 from memberflow.local.temporal_server import FAIRNESS
 from memberflow.membership.allow import Allow
 from memberflow.membership.policy import Policy
-from memberflow.messages.queues import URGENT
+from memberflow.messages.queues import MUTATION_PRIORITY
 from memberflow.messages.requests import JoinRequest
 from memberflow.settings import Settings, quiet_runtime
 from support.fake_etcd.cluster import FakeCluster
 from support.fake_etcd.faulty import FakeClusters
 from support.fake_etcd.scenarios import Scenario, url
 from support.harness.dev_server import DevServer
-from worker import make_workers, running
+from worker import make_workers, running_workers
 
 BURST = 300
 
@@ -60,11 +60,11 @@ async def test_a_burst_of_one_cluster_holds_up_no_other_cluster(tmp_path):
     calm.auto_start_learner_as("etcd-9")
     burst = await asyncio.gather(*(start_join(busy, f"etcd-{n}") for n in range(50, 50 + BURST)))
     join = await start_join(calm, "etcd-9")
-    async with running(make_workers(client, clusters, "q", ["q"])):
+    async with running_workers(make_workers(client, clusters, "q", ["q"])):
         ends = [asyncio.create_task(refusal_of(each)) for each in burst]
         assert (await join.result())["outcome"] == "promoted"
         assert sum(end.done() for end in ends) < 0.8 * BURST
         assert set(await asyncio.gather(*ends)) == {"NotAllowed"}
     acts = [a.priority async for a in scheduled(join) if a.activity_type.name in ("add_learner", "promote_learner")]
-    assert [(key.priority_key, key.fairness_key) for key in acts] == [(URGENT, "calm")] * 2
+    assert [(key.priority_key, key.fairness_key) for key in acts] == [(MUTATION_PRIORITY, "calm")] * 2
     await server.stop()

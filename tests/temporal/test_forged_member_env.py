@@ -12,7 +12,7 @@ from temporalio import workflow
 from temporalio.worker import Worker
 
 from memberflow.client.errors import CommandError
-from memberflow.client.start import differences, request_of, start
+from memberflow.client.start import request_differences, request_of, start
 from memberflow.local.processes import clean_environment
 from memberflow.messages.ids import change_id
 from memberflow.messages.requests import JoinRequest
@@ -126,7 +126,7 @@ async def test_a_request_in_the_memo(temporal):
         task_queue=f"nobody-{uuid4()}",
         memo={"request": honest.model_dump(mode="json")},
     )
-    [difference] = differences(honest, await request_of(temporal, change))
+    [difference] = request_differences(honest, await request_of(temporal, change))
     assert "http://10.6.6.6:2380" in difference
     await change.terminate()
 

@@ -20,7 +20,7 @@ from support.fake_etcd.scenarios import LOOSE, after_status_check, failure, fail
 @pytest.mark.parametrize("outcome", ["promoted", "replaced"])
 async def test_a_promote_whose_effect_is_seen_on_the_way_back(make_scenario, outcome):
     """No look succeeds for longer than the join may take. The member votes, so the join went through."""
-    made = make_scenario(3, change_timeout="3s", end_timeout="4s", **LOOSE)
+    made = make_scenario(3, change_timeout="3s", abort_timeout="4s", **LOOSE)
     made.auto_start_learner()
     look, promote, is_away = made.etcd._etcd.check_status, made.etcd.promote, Event()
 
@@ -44,7 +44,7 @@ async def test_a_promote_whose_effect_is_seen_on_the_way_back(make_scenario, out
 
 async def test_a_learner_is_taken_back_after_end_timeout(make_scenario):
     """One member has an add and is frozen. The join fails for that, and its learner is gone all the same."""
-    made = make_scenario(5, (FakeFault("add_learner", 1, "recipient freezes"),), end_timeout="3s", **LOOSE)
+    made = make_scenario(5, (FakeFault("add_learner", 1, "recipient freezes"),), abort_timeout="3s", **LOOSE)
     made.etcd.auto_thaw = False
     join = await made.join()
     await wait_for_stage(join, "sync")
@@ -80,7 +80,7 @@ async def test_an_apply_that_loses_sight_of_its_cluster(make_scenario):
 
 async def test_a_cancel_ends_a_verification_that_no_worker_makes(make_scenario, monkeypatch):
     """The new member votes, so the join has gone through. But nothing confirms it, and the cluster is needed."""
-    made = make_scenario(3, end_timeout="1s", **LOOSE)
+    made = make_scenario(3, abort_timeout="1s", **LOOSE)
     made.auto_start_learner()
     promote = made.etcd.promote
 

@@ -10,7 +10,7 @@ import pytest
 
 from memberflow.client.changes import read_lock
 from memberflow.client.errors import CommandError
-from memberflow.client.start import check_lock
+from memberflow.client.start import verify_lock_identity
 from memberflow.messages.ids import lock_id
 from memberflow.settings import read_settings
 
@@ -23,13 +23,13 @@ async def test_the_workflow_at_the_id_of_the_turns(temporal, kind, queue, is_our
     """Its type and its queue must be ours; a stranger can start anything under any ID."""
     cluster = f"c-{uuid4()}"
     settings = replace(read_settings(), task_queue="own")
-    await check_lock(temporal, settings, cluster)
+    await verify_lock_identity(temporal, settings, cluster)
     squatter = await temporal.start_workflow(kind, id=lock_id(cluster), task_queue=queue)
     refused = pytest.raises(
         CommandError, match=f"is a {kind} on the task queue '{queue}', and not a ClusterLock on 'own'"
     )
     with nullcontext() if is_ours else refused:
-        await check_lock(temporal, settings, cluster)
+        await verify_lock_identity(temporal, settings, cluster)
     assert not (await read_lock(temporal, cluster)).holder
     await squatter.terminate()
-    await check_lock(temporal, settings, cluster)
+    await verify_lock_identity(temporal, settings, cluster)

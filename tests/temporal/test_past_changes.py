@@ -12,8 +12,8 @@ from temporalio.service import RPCError, RPCStatusCode
 
 from activities import past_changes, preflight
 from memberflow.client import changes
-from memberflow.client.change_status import heartbeat
-from memberflow.client.runs import Run, describe
+from memberflow.client.change_status import read_pending_wait
+from memberflow.client.runs import Run, describe_run
 from memberflow.messages.ids import change_id
 from memberflow.messages.outcomes import Outcome
 from memberflow.messages.requests import RemoveRequest, ReplaceRequest
@@ -146,7 +146,7 @@ async def test_a_name_waits_for_the_list_and_an_id_does_not(make_scenario, monke
     gone = made.member("etcd-4").id
 
     async def told() -> str:
-        _, reason = await heartbeat(made.client, await describe(made.client, by_name))
+        _, reason = await read_pending_wait(made.client, await describe_run(made.client, by_name))
         return reason
 
     reason = await until(told, "the reason of the wait")
@@ -176,7 +176,7 @@ async def test_a_new_member_of_an_old_name_stays_while_temporal_is_silent(make_s
     monkeypatch.setattr(past_changes, "earlier_runs", silent_at_first)
     error, _ = await failure(await removal(made, "etcd-4"))
     assert (error, len(asked), made.applied[-1]) == ("NameReused", 2, "promote")
-    monkeypatch.setattr(preflight, "REPEATED_WITHIN", timedelta())  # a day later, it is a new wish
+    monkeypatch.setattr(preflight, "REMOVAL_RERUN_WINDOW", timedelta())  # a day later, it is a new wish
     assert (await (await removal(made, "etcd-4")).result()).outcome == "removed"
 
 

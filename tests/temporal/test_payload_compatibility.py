@@ -37,7 +37,7 @@ def with_key(node, name: str):
 @pytest.mark.parametrize("file", HISTORIES, ids=lambda file: file.stem)
 async def test_a_change_goes_on_with_a_key_that_has_gone(temporal, file, monkeypatch):
     """Every request, and every answer of an activity, has one that this version does not know."""
-    monkeypatch.setattr(Request, "gone", frozenset({OLD}))
+    monkeypatch.setattr(Request, "retired_keys", frozenset({OLD}))
     replayer = Replayer(workflows=WORKFLOWS, data_converter=temporal.data_converter, workflow_runner=sandbox())
     history = with_key(json.loads(file.read_text()), OLD)
     workflow_id = history["events"][0]["workflowExecutionStartedEventAttributes"]["workflowId"]

@@ -13,7 +13,7 @@ from temporalio.plugin import SimplePlugin
 from memberflow.membership.errors import InvalidConfiguration
 from memberflow.settings import read_settings
 from support.fake_etcd.faulty import FakeClusters
-from worker import make_workers, running
+from worker import make_workers, running_workers
 
 
 @activity.defn
@@ -37,7 +37,7 @@ async def test_a_plugin_brings_workflows_and_activities(temporal, monkeypatch):
     monkeypatch.setenv("MEMBERFLOW_PLUGINS", f" {__name__}:plugin ,")
     queue = f"plugin-{uuid4()}"
     client = Client(**{**temporal.config(), "plugins": read_settings().temporal["plugins"]})
-    async with running(make_workers(client, FakeClusters(queue), queue, [queue])):
+    async with running_workers(make_workers(client, FakeClusters(queue), queue, [queue])):
         told = await client.execute_workflow(Whisper.run, args=["PSST", "!"], id=queue, task_queue=queue)
     assert told == "psst!"
 

@@ -7,7 +7,7 @@ import asyncio
 import pytest
 from temporalio import activity
 
-from memberflow.membership.etcd_errors import NO_ACCESS, EtcdError, Kind
+from memberflow.membership.etcd_errors import AUTH_ERRORS, EtcdError, Kind
 from memberflow.messages.requests import RemoveRequest
 from support.fake_etcd.faulty import FakeFault
 from support.fake_etcd.scenarios import (
@@ -102,7 +102,7 @@ async def test_cancelled_without_the_right_to_remove(make_scenario):
     assert (end.outcome, made.applied) == ("promoted", ["add", "promote"])
 
 
-@pytest.mark.parametrize("error", NO_ACCESS)
+@pytest.mark.parametrize("error", AUTH_ERRORS)
 async def test_each_refusal_of_the_caller_ends_an_act(make_scenario, error):
     """No waiting helps: the looks succeed, so etcd knows the caller, and refuses it."""
     made = make_scenario(3)

@@ -33,7 +33,7 @@ async def test_a_slow_step_is_not_taken_for_a_deadlock(temporal, monkeypatch):
     """The SDK would break it off, and now and then never go on with that workflow."""
     monkeypatch.setattr(worker, "WORKFLOWS", (Slow,))
     queue = f"slow-{uuid4()}"
-    async with worker.running(worker.make_workers(temporal, FakeClusters(queue), queue, [queue])):
+    async with worker.running_workers(worker.make_workers(temporal, FakeClusters(queue), queue, [queue])):
         slow = await temporal.start_workflow(Slow.run, id=queue, task_queue=queue)
         assert await slow.query(Slow.progress) == "late"
         await slow.terminate()

@@ -210,7 +210,7 @@ async def join(harness: Harness, cluster: Cluster, new: LocalMember, moments: di
     settings = Settings(TASK_QUEUE, harness.clusters_file, {"target_host": harness.server.address})
     worker = harness.start_extra_worker()
     try:
-        assert await workflow_pollers(harness.server.client, settings.task_queue, patience=30)
+        assert await workflow_pollers(harness.server.client, settings.task_queue, startup_timeout=30)
         for relay in cluster.relays.values():
             relay.calls.clear()
             relay.connections = 0
@@ -268,7 +268,7 @@ def by_method(measured: dict[Case, list[Run]]) -> list[str]:
 async def bench() -> None:
     server = DevServer(Path(tempfile.mkdtemp(prefix="memberflow-bench-")))
     await server.start(quiet_runtime())
-    harness = Harness(server.folder, find_etcd(cache_dir(), print_stderr), server)
+    harness = Harness(server.directory, find_etcd(cache_dir(), print_stderr), server)
     try:
         cases = [case for case in CASES if any(word in case.name for word in ROWS)]
         measured = {case: [await measure(harness, case) for _ in range(RUNS)] for case in cases}

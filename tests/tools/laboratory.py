@@ -16,19 +16,19 @@ from support.harness.dev_server import DevServer
 
 
 @contextmanager
-def laboratory(name: str, end_timeout: float | None = None, env: dict[str, str] | None = None) -> Iterator[Harness]:
+def laboratory(name: str, abort_timeout: float | None = None, env: dict[str, str] | None = None) -> Iterator[Harness]:
     """
     Temporal and a worker, whose logs stay in the folder of the laboratory.
 
-    `end_timeout`: as in `Lab`. `env`: the worker's, beside the usual.
+    `abort_timeout`: as in `Lab`. `env`: the worker's, beside the usual.
     """
     folder = Path(tempfile.mkdtemp(prefix=f"memberflow-{name}-"))
     pauses = ("--dynamic-config-value", "frontend.WorkflowPauseEnabled=true")
     server = DevServer(folder, persistent=True, extra_args=pauses)
     loop = asyncio.new_event_loop()
     loop.run_until_complete(_start(server))
-    harness = Harness(server.folder, find_etcd(cache_dir(), lambda text: print(text, file=sys.stderr)), server)
-    harness.end_timeout = end_timeout
+    harness = Harness(server.directory, find_etcd(cache_dir(), lambda text: print(text, file=sys.stderr)), server)
+    harness.abort_timeout = abort_timeout
     harness.write_clusters_file()
     harness.worker = worker = harness.start_extra_worker(env)
     eventually(lambda: "worker started" in worker.log_text(), "the worker")

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from memberflow.clusters import ClustersFile
-from memberflow.etcd.discovery import Undiscovered
+from memberflow.etcd.discovery import DiscoveryFailed
 from memberflow.membership.errors import InvalidConfiguration
 
 PLAIN = '[clusters.prod]\nendpoints = ["http://10.0.0.1:2379"]\n'
@@ -23,21 +23,21 @@ class StubClient:
 
 def discover_nothing(domain, *, tls):
     """Simulate a domain without SRV records."""
-    raise Undiscovered(domain)
+    raise DiscoveryFailed(domain)
 
 
 class ConfigDirectory:
     """A directory with a clusters file and credentials, as a worker reads it."""
 
     def __init__(self, folder):
-        self.folder = folder
+        self.directory = folder
         self.file = folder / "clusters.toml"
 
     def put(self, name, text):
         """Write a file atomically, as configuration management tools do."""
-        new = self.folder / f"{name}.new"
+        new = self.directory / f"{name}.new"
         new.write_text(text)
-        new.replace(self.folder / name)
+        new.replace(self.directory / name)
 
     def put_files(self):
         for name in FILES.values():

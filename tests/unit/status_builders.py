@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from memberflow.membership.checks import refusal
+from memberflow.membership.checks import first_refusal
 from memberflow.membership.join_rules import evaluate_add
 from memberflow.membership.model import ClusterStatus, Member, MemberStatus, RaftProgress
 from memberflow.membership.policy import Policy
@@ -87,7 +87,7 @@ def old_member_checks(status, wanted, removed="", *, ignore_missing=False):
     """Return the checks of the old member, and that member. `wanted` is a name or ID, or an already pinned member."""
     if isinstance(wanted, Member):
         return (), status.member(wanted.id)
-    extra = {"again": "memberflow remove prod {}", "ignore_missing": ignore_missing}
+    extra = {"command_template": "memberflow remove prod {}", "ignore_missing": ignore_missing}
     check, member = check_old_member("prod", status, wanted, removed, "today", **extra)
     return (check,), member
 
@@ -95,7 +95,11 @@ def old_member_checks(status, wanted, removed="", *, ignore_missing=False):
 def removal_checks(status, step_context, wanted, *, force=False, removed=""):
     """Return the preflight checks of a removal."""
     checks, member = old_member_checks(status, wanted, removed)
-    return checks if refusal(checks) else (*checks, *check_remove(status, replace(step_context, force=force), member))
+    return (
+        checks
+        if first_refusal(checks)
+        else (*checks, *check_remove(status, replace(step_context, force=force), member))
+    )
 
 
 def replace_checks(status, request=None, policy=LOOSE, wanted=None, removed="", **extra):
@@ -104,7 +108,7 @@ def replace_checks(status, request=None, policy=LOOSE, wanted=None, removed="", 
     extra = {"force": request.force, **extra}
     step_context = context(policy=policy, name=request.name, url=request.peer_urls[0], **extra)
     checks, old = old_member_checks(status, wanted or request.old, removed, ignore_missing=request.ignore_missing)
-    return checks if refusal(checks) else (*checks, *check_replace(status, step_context, old, request))
+    return checks if first_refusal(checks) else (*checks, *check_replace(status, step_context, old, request))
 
 
 def verdicts(checks):

@@ -12,7 +12,7 @@ from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.serialization import Encoding
 
 from memberflow.etcd.certificates import access_warnings, inspect_files
-from memberflow.membership.etcd import Access
+from memberflow.membership.etcd import ConnectionConfig
 
 NOW = datetime(2030, 6, 1, tzinfo=UTC)
 
@@ -21,12 +21,12 @@ class Files:
     """A folder with a CA, a client certificate from it, its key, and a password."""
 
     def __init__(self, folder):
-        self.folder = folder
+        self.directory = folder
         self.authority = trustme.CA(organization_name="etcd")
         self.authority.cert_pem.write_to_path(folder / "ca.crt")
         self.issue(NOW + timedelta(days=100))
         self.write("password", b"hunter2")
-        self.access = Access(
+        self.access = ConnectionConfig(
             ("https://10.0.0.1:2379",),
             ca=folder / "ca.crt",
             cert=folder / "client.crt",
@@ -39,11 +39,11 @@ class Files:
         """Puts a client certificate and its key in place."""
         authority = authority or self.authority
         issued = authority.issue_cert("client", common_name="memberflow", not_before=since, not_after=until)
-        issued.cert_chain_pems[0].write_to_path(self.folder / "client.crt")
+        issued.cert_chain_pems[0].write_to_path(self.directory / "client.crt")
         self.write("client.key", issued.private_key_pem.bytes())
 
     def write(self, name, content, mode=0o600):
-        path = self.folder / name
+        path = self.directory / name
         path.write_bytes(content)
         path.chmod(mode)
 
@@ -98,14 +98,14 @@ def test_a_certificate_of_another_ca(files):
     [warning] = report.warnings
     assert "was issued by" in warning
     assert "O=stranger" in warning
-    assert str(files.folder / "ca.crt") in warning
+    assert str(files.directory / "ca.crt") in warning
 
 
 def test_a_certificate_of_an_intermediate_ca(files):
     """The chain in the file leads to the CA."""
     middle = files.authority.create_child_ca()
     files.issue(NOW + timedelta(days=100), authority=middle)
-    leaf = (files.folder / "client.crt").read_bytes()
+    leaf = (files.directory / "client.crt").read_bytes()
     assert len(files.reports()["cert"].warnings) == 1
     files.write("client.crt", leaf + middle.cert_pem.bytes())
     assert files.reports()["cert"].warnings == ()
@@ -114,7 +114,7 @@ def test_a_certificate_of_an_intermediate_ca(files):
 def test_a_key_of_another_certificate(files):
     """OpenSSL's own words would be KEY_VALUES_MISMATCH."""
     files.write("client.key", files.authority.issue_cert("other").private_key_pem.bytes())
-    assert files.reports()["key"].problem == f"does not belong to the certificate {files.folder / 'client.crt'}"
+    assert files.reports()["key"].problem == f"does not belong to the certificate {files.directory / 'client.crt'}"
 
 
 @pytest.mark.parametrize(
@@ -136,7 +136,7 @@ def test_a_file_that_holds_something_else(files, name, content, problem):
 
 def test_a_file_that_cannot_be_read(files):
     """With the reason of the system."""
-    (files.folder / "client.key").unlink()
+    (files.directory / "client.key").unlink()
     assert files.reports()["key"].problem == "cannot be read: No such file or directory"
 
 
@@ -146,7 +146,7 @@ def test_a_file_that_cannot_be_read(files):
 @pytest.mark.parametrize(("name", "key"), [("client.key", "key"), ("password", "password_file")])
 def test_secrets_that_others_can_use(files, name, key, mode, may):
     """A group that may only read is how Kubernetes and systemd hand secrets over."""
-    path = files.folder / name
+    path = files.directory / name
     path.chmod(mode)
     told = (f"other users may {may} it (mode {mode:04o}): chmod 600 {path}",) if may else ()
     assert files.reports()[key].warnings == told
@@ -163,7 +163,7 @@ def an_old_ca(until):
 
 def test_an_old_ca_beside_a_new_one(files):
     """During a rotation the bundle works on, and the old one is named. Alone it is a problem."""
-    old, new = an_old_ca(NOW - timedelta(days=1)), (files.folder / "ca.crt").read_bytes()
+    old, new = an_old_ca(NOW - timedelta(days=1)), (files.directory / "ca.crt").read_bytes()
     files.write("ca.crt", old + new)
     report = files.reports()["ca"]
     assert (report.problem, report.warnings) == ("", ("CN=old has expired",))
@@ -175,7 +175,7 @@ def test_an_old_ca_beside_a_new_one(files):
 def test_what_is_no_ca(files):
     """A member's own certificate in place of the CA."""
     files.authority.issue_cert("10.0.0.1", common_name="member").cert_chain_pems[0].write_to_path(
-        files.folder / "ca.crt"
+        files.directory / "ca.crt"
     )
     assert any("is not a CA certificate" in warning for warning in files.reports(datetime.now(UTC))["ca"].warnings)
 
@@ -185,7 +185,7 @@ def test_control_characters_in_a_name_are_made_visible(files):
     issued = files.authority.issue_cert(
         "client", common_name="a\x1b[31mb", not_before=NOW - timedelta(days=1), not_after=NOW + timedelta(days=100)
     )
-    issued.cert_chain_pems[0].write_to_path(files.folder / "client.crt")
+    issued.cert_chain_pems[0].write_to_path(files.directory / "client.crt")
     assert "CN=a\\x1b[31mb" in files.reports(NOW + timedelta(days=200))["cert"].problem
 
 
@@ -198,6 +198,6 @@ def test_no_report_holds_a_secret(files):
 def test_a_password_without_tls_is_warned_of(files):
     """The warning says where the password goes."""
     assert access_warnings(files.access) == ()
-    assert access_warnings(Access(("http://10.0.0.1:2379",))) == ()
-    [warning] = access_warnings(Access(("http://10.0.0.1:2379",), username="root"))
+    assert access_warnings(ConnectionConfig(("http://10.0.0.1:2379",))) == ()
+    [warning] = access_warnings(ConnectionConfig(("http://10.0.0.1:2379",), username="root"))
     assert warning.startswith("username without https: ")

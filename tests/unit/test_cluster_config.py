@@ -34,7 +34,7 @@ class SlowFile:
     def endpoints(self, cluster):
         return self._slow(("http://10.0.0.1:2379",))
 
-    def problem(self, cluster):
+    def config_error(self, cluster):
         return self._slow("")
 
     def task_queue(self, cluster):

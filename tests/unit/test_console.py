@@ -13,20 +13,22 @@ from temporalio.api.workflowservice.v1 import DescribeTaskQueueResponse
 from memberflow.cli import terminal
 from memberflow.cli.status import print_endpoints
 from memberflow.cli.terminal import (
+    format_table,
     print_findings,
     print_stderr,
     print_stdout,
     requested_format,
     spinner,
-    table,
     wrap_line,
 )
-from memberflow.client.connect import plain_reason, recent_pollers
+from memberflow.client.connect import describe_connect_error, recent_pollers
 from memberflow.membership.errors import InvalidConfiguration
 from memberflow.settings import read_settings
 
 
-@pytest.mark.parametrize("show", [print_stderr, print_stdout, lambda text: print_stdout(table(["A"], [[text]])[1])])
+@pytest.mark.parametrize(
+    "show", [print_stderr, print_stdout, lambda text: print_stdout(format_table(["A"], [[text]])[1])]
+)
 def test_no_text_of_others_commands_the_terminal(capsys, show):
     """Escape sequences are shown, and never obeyed."""
     show("etcd-1\x1b[2J")
@@ -48,8 +50,8 @@ def test_a_sentence_breaks_between_words():
 def test_a_table_that_is_too_wide_becomes_blocks():
     """A cell is never cut."""
     rows = [["etcd-in-berlin", "https://10.0.0.11:2380"], ["etcd-in-rome", "https://10.0.0.12:2380"]]
-    assert table(["MEMBER", "PEER URLS"], rows, 80)[1] == "etcd-in-berlin  https://10.0.0.11:2380"
-    assert table(["MEMBER", "URLS"], rows, 30)[:2] == ["etcd-in-berlin", "  urls  https://10.0.0.11:2380"]
+    assert format_table(["MEMBER", "PEER URLS"], rows, 80)[1] == "etcd-in-berlin  https://10.0.0.11:2380"
+    assert format_table(["MEMBER", "URLS"], rows, 30)[:2] == ["etcd-in-berlin", "  urls  https://10.0.0.11:2380"]
 
 
 def test_only_what_is_unusual_is_listed(capsys):
@@ -93,12 +95,12 @@ async def test_workers_that_are_gone_are_not_told():
 def test_a_server_that_is_not_there_is_told_in_plain_words():
     """Not as a dump of the SDK's own types."""
     dump = 'ConnectError("tcp connect error", 127.0.0.1:1, Os { code: 111, kind: X, message: "Connection refused" })'
-    assert plain_reason(f"Failed client connect: {dump}") == "Connection refused"
-    assert plain_reason('dns error: Custom { error: "nodename nor servname" }') == "nodename nor servname"
-    assert "wants TLS" in plain_reason("h2 protocol error: http2 error")
+    assert describe_connect_error(f"Failed client connect: {dump}") == "Connection refused"
+    assert describe_connect_error('dns error: Custom { error: "nodename nor servname" }') == "nodename nor servname"
+    assert "wants TLS" in describe_connect_error("h2 protocol error: http2 error")
     traced = "ConnectError(client error (Connect)\n\nCaused by:\n    No such file (os error 2)\n\nStack backtrace:"
-    assert plain_reason(traced) == "No such file (os error 2)"
-    assert "speaks no TLS" in plain_reason("InvalidMessage(InvalidContentType)")
+    assert describe_connect_error(traced) == "No such file (os error 2)"
+    assert "speaks no TLS" in describe_connect_error("InvalidMessage(InvalidContentType)")
 
 
 @pytest.mark.parametrize(
@@ -136,11 +138,11 @@ def test_a_wrong_line_of_temporal_s_file_is_not_shown(tmp_path, monkeypatch, lin
 
 async def test_a_command_that_waits_says_for_what(capsys, monkeypatch):
     """After a moment; one that need not wait says nothing."""
-    monkeypatch.setattr(terminal, "_SOON", 0.0)
+    monkeypatch.setattr(terminal, "_SPINNER_DELAY", 0.0)
     async with spinner("asking a worker"):
         await asyncio.sleep(0.05)
     assert capsys.readouterr().err == "asking a worker …\n"
-    monkeypatch.setattr(terminal, "_SOON", 60.0)
+    monkeypatch.setattr(terminal, "_SPINNER_DELAY", 60.0)
     async with spinner("asking a worker"):
         pass
     assert capsys.readouterr().err == ""

@@ -10,8 +10,8 @@ from hypothesis import strategies as st
 from status_builders import LOOSE, cluster, learner, member_status, verdict_named, voter
 
 from activities.apply import check_plan
-from memberflow.membership.checks import refusal
-from memberflow.membership.desired_state import compare
+from memberflow.membership.checks import first_refusal
+from memberflow.membership.desired_state import plan_changes
 from memberflow.membership.failures import Failure
 from memberflow.membership.model import Alarm, Member
 from memberflow.membership.policy import Policy
@@ -38,17 +38,17 @@ def listed(*numbers):
 
 def steps(status, wanted, *, prune=True, policy=LOOSE):
     """The changes in words, each with the hex ID of the member that leaves."""
-    way = compare(status, wanted, policy, prune=prune)
-    assert refusal(way.checks) is None, way.checks
+    way = plan_changes(status, wanted, policy, prune=prune)
+    assert first_refusal(way.checks) is None, way.checks
     return [
         " ".join(filter(None, (s.operation, s.member if s.operation != "remove" else "", s.old))) for s in way.steps
     ]
 
 
 def refused(status, wanted, *, prune=True, policy=LOOSE):
-    way = compare(status, wanted, policy, prune=prune)
+    way = plan_changes(status, wanted, policy, prune=prune)
     assert way.steps == ()
-    return refusal(way.checks)
+    return first_refusal(way.checks)
 
 
 CASES = {
@@ -210,7 +210,7 @@ def test_a_member_of_the_list_that_may_be_either_of_two_is_a_refusal():
 def test_another_name_is_a_remark():
     """A name is a label that the member published at its start."""
     told = verdict_named(
-        "name", compare(cluster(3), [*listed(1, 2), Listed("new", (url(3),))], LOOSE, prune=True).checks
+        "name", plan_changes(cluster(3), [*listed(1, 2), Listed("new", (url(3),))], LOOSE, prune=True).checks
     )
     assert (told.kind, told.message) == ("warn", "new is in the cluster as etcd-3 (3)")
 
@@ -239,19 +239,22 @@ def test_a_small_list_without_a_removal_is_no_refusal():
 
 def test_the_check_of_the_list_says_what_is_missing_and_what_stays():
     """For the first line of a plan."""
-    told = verdict_named("list", compare(cluster(3), listed(1, 4), LOOSE, prune=False).checks)
+    told = verdict_named("list", plan_changes(cluster(3), listed(1, 4), LOOSE, prune=False).checks)
     assert told.message == (
         "1 of 2 members are as listed; not yet: etcd-4; not in the list, and left alone: etcd-2 (2), etcd-3 (3)"
     )
-    assert "and to leave" in verdict_named("list", compare(cluster(3), listed(1, 4), LOOSE, prune=True).checks).message
+    assert (
+        "and to leave"
+        in verdict_named("list", plan_changes(cluster(3), listed(1, 4), LOOSE, prune=True).checks).message
+    )
 
 
 def ahead(status, *wanted):
     """What refuses the way to this list, before its first change."""
     members = tuple(DesiredMember(name=each.name, peer_urls=each.peer_urls) for each in wanted)
     request = ApplyRequest(cluster="prod", members=members, prune=True)
-    way = compare(status, request.members, LOOSE, prune=True)
-    assert refusal(way.checks) is None, way.checks
+    way = plan_changes(status, request.members, LOOSE, prune=True)
+    assert first_refusal(way.checks) is None, way.checks
     return [check.verdict.message for check in check_plan(status, way, request, LOOSE)]
 
 
@@ -305,7 +308,7 @@ def test_every_list_is_reached(voters, kept, new, leader, down):
     fewest = min(voters - max(0, len(down - kept) - 1), len(wanted))
     left = []
     for number in range(100, 120):
-        way = compare(status, wanted, LOOSE, prune=True)
+        way = plan_changes(status, wanted, LOOSE, prune=True)
         if not way.steps:
             break
         step = way.steps[0]

@@ -12,7 +12,7 @@ from typer.main import get_command
 
 from memberflow.__main__ import app
 from memberflow.client import errors as codes
-from memberflow.membership.failures import Failure, runbook
+from memberflow.membership.failures import Failure, runbook_link
 from support.harness.etcd_versions import MINORS, patch_version
 from tools.write_reference import PAGES, render, schemas
 
@@ -154,7 +154,7 @@ def explained(text):
 @pytest.mark.parametrize("failure", Failure)
 def test_the_runbook_explains_a_failure_in_the_section_that_the_failure_names(failure):
     """Temporal's UI and the failure itself lead there."""
-    path, _, anchor = runbook(failure).partition("#")
+    path, _, anchor = runbook_link(failure).partition("#")
     title = anchor.replace("-", " ").capitalize()
     (section,) = re.findall(rf"^## {title}\n(.*?)^## ", (ROOT / path).read_text(), re.MULTILINE | re.DOTALL)
     assert f"`{failure}`" in section

@@ -11,7 +11,7 @@ import pytest
 from typer.main import get_command
 
 from memberflow.__main__ import app
-from memberflow.clusters import read_tables
+from memberflow.clusters import parse_clusters_file
 
 ROOT = Path(__file__).parents[2]
 PAGES = [ROOT / "README.md", *sorted((ROOT / "docs").glob("*.md"))]
@@ -67,10 +67,10 @@ def tables():
 @pytest.mark.parametrize(("page", "table"), list(tables()))
 def test_every_example_of_a_clusters_file_is_read(page, table):
     """Each key in it exists, and each value is one that memberflow takes."""
-    read = read_tables(
+    read = parse_clusters_file(
         table if re.search(r"^(endpoints|image|discovery_srv) = ", table, re.MULTILINE) else REST + table
     )
-    assert read.wrong == {}, page
+    assert read.errors == {}, page
     assert {*tomllib.loads(table)} == {"clusters"}
 
 

@@ -9,7 +9,7 @@ from pathlib import Path
 import grpc
 import pytest
 
-from memberflow.etcd.errors import read_error
+from memberflow.etcd.errors import classify_error
 from memberflow.membership import errors
 from memberflow.membership.etcd_errors import Kind
 
@@ -45,7 +45,7 @@ OURS = [(n.removeprefix("ErrGRPC"), text) for n, _, text in ROWS if not any(word
 @pytest.mark.parametrize(("name", "text"), OURS)
 def test_every_membership_error_of_etcd_is_known(name, text):
     """By its own name, so that a failure in the UI can be found in etcd's source."""
-    assert read_error(grpc.StatusCode.UNKNOWN, text, "e").kind is Kind[name]
+    assert classify_error(grpc.StatusCode.UNKNOWN, text, "e").kind is Kind[name]
 
 
 def test_each_text_means_one_error():
@@ -53,7 +53,7 @@ def test_each_text_means_one_error():
     texts = [text for kind in Kind for text in kind.value.texts]
     assert len(texts) == len(set(texts)) > 30
     for text in texts:
-        other = read_error(grpc.StatusCode.UNKNOWN, text + " or so", "e")
+        other = classify_error(grpc.StatusCode.UNKNOWN, text + " or so", "e")
         assert other.kind is Kind.Unrecognized
 
 
@@ -61,13 +61,13 @@ def test_not_in_sync_is_not_mistaken_for_not_a_learner():
     """The shorter text is a prefix of the longer one, and both carry the same code."""
     code = grpc.StatusCode.FAILED_PRECONDITION
     short = "etcdserver: can only promote a learner member"
-    assert read_error(code, short, "e").kind is Kind.MemberNotLearner
-    assert read_error(code, f"{short} which is in sync with leader", "e").kind is Kind.LearnerNotReady
+    assert classify_error(code, short, "e").kind is Kind.MemberNotLearner
+    assert classify_error(code, f"{short} which is in sync with leader", "e").kind is Kind.LearnerNotReady
 
 
 def test_an_unknown_text_keeps_code_and_text():
     """And counts as perhaps applied."""
-    error = read_error(grpc.StatusCode.DATA_LOSS, "etcdserver: something new", "http://a:1")
+    error = classify_error(grpc.StatusCode.DATA_LOSS, "etcdserver: something new", "http://a:1")
     assert (error.kind, error.code, error.message) == (Kind.Unrecognized, "DATA_LOSS", "etcdserver: something new")
     assert error.applied == "maybe"
     assert str(error) == "http://a:1: etcdserver: something new (DATA_LOSS)"
@@ -93,7 +93,7 @@ def test_an_unknown_text_keeps_code_and_text():
 )
 def test_only_code_and_text_together_tell(code, text, expected):
     """The same code carries final and passing conditions."""
-    assert read_error(grpc.StatusCode[code], text, "e").kind is expected
+    assert classify_error(grpc.StatusCode[code], text, "e").kind is expected
 
 
 def test_every_error_stands_in_the_drawn_tree():

@@ -15,7 +15,7 @@ from pathlib import Path
 
 import pytest
 
-from memberflow.local.binary import MODULE, NoEtcd, find_etcd
+from memberflow.local.binary import GO_MODULE_DIR, EtcdNotFound, find_etcd
 from memberflow.local.processes import free_port
 
 VERSION = "9.8.7"
@@ -82,7 +82,7 @@ class Ways:
 
     def refusal(self):
         """The text of the error, when no way is open."""
-        with pytest.raises(NoEtcd) as caught:
+        with pytest.raises(EtcdNotFound) as caught:
             self.find()
         return str(caught.value)
 
@@ -239,7 +239,7 @@ def test_go_is_installed_by_its_hash(ways):
 
 def test_no_way_at_all(ways):
     """Every way, in the order in which it was tried, with why it was closed and what to do."""
-    with pytest.raises(NoEtcd) as caught:
+    with pytest.raises(EtcdNotFound) as caught:
         ways.find()
     first, *tried = str(caught.value).splitlines()
     assert first == "no etcd binary was found. Tried:"
@@ -251,8 +251,10 @@ def test_no_way_at_all(ways):
 
 def test_one_version_is_pinned_for_archives_and_module():
     """What is downloaded is what would be built."""
-    pinned = json.loads((MODULE / "version.json").read_text())
-    required = re.search(r"^require go\.etcd\.io/etcd/server/v3 v(\S+)$", (MODULE / "go.mod").read_text(), re.MULTILINE)
+    pinned = json.loads((GO_MODULE_DIR / "version.json").read_text())
+    required = re.search(
+        r"^require go\.etcd\.io/etcd/server/v3 v(\S+)$", (GO_MODULE_DIR / "go.mod").read_text(), re.MULTILINE
+    )
     assert required
     assert pinned["version"] == required[1]
     assert set(pinned["archives"]) == set(PLATFORMS)

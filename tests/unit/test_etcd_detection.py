@@ -10,7 +10,7 @@ import pytest
 
 from memberflow.local.etcd_detection import detect_etcd
 from memberflow.membership.errors import InvalidConfiguration
-from memberflow.settings import clusters_file, clusters_files
+from memberflow.settings import clusters_file, clusters_file_candidates
 
 MANIFEST = """\
 spec:
@@ -42,7 +42,7 @@ def test_the_api_server_knows_etcd(shell, tmp_path):
     manifest.write_text(MANIFEST)
     known = detect_etcd(manifest)
     assert (known.source, known.endpoints) == (str(manifest), ("https://127.0.0.1:2379",))
-    assert tomllib.loads(known.table("k8s.eu", Path("/p")))["clusters"]["k8s.eu"] == {
+    assert tomllib.loads(known.to_toml("k8s.eu", Path("/p")))["clusters"]["k8s.eu"] == {
         "endpoints": ["https://127.0.0.1:2379"],
         "ca": "/etc/kubernetes/pki/etcd/ca.crt",
         "cert": "/etc/kubernetes/pki/apiserver-etcd-client.crt",
@@ -69,7 +69,7 @@ def test_endpoints_get_the_scheme_that_etcdctl_would_use(shell, tmp_path):
 def test_endpoints_by_dns(shell):
     """Where etcdctl asks for SRV records, nobody has a list of endpoints. The worker asks for them, too."""
     shell.setenv("ETCDCTL_DISCOVERY_SRV", "example.com")
-    assert detect_etcd().table("prod", Path("/p")) == '[clusters.prod]\ndiscovery_srv = "example.com"\n'
+    assert detect_etcd().to_toml("prod", Path("/p")) == '[clusters.prod]\ndiscovery_srv = "example.com"\n'
 
 
 def test_a_user_and_its_password(shell):
@@ -84,12 +84,12 @@ def test_a_user_and_its_password(shell):
     shell.delenv("ETCDCTL_PASSWORD")
     shell.setenv("ETCDCTL_USER", "root:a:b")
     assert detect_etcd() == known
-    assert "a:b" not in repr(known) + known.table("prod", Path("/p"))
+    assert "a:b" not in repr(known) + known.to_toml("prod", Path("/p"))
 
 
 def test_a_new_file_never_hides_an_older_one(shell, tmp_path):
     """The first one that is there counts. A new one is found from any folder."""
-    here, users, machines = clusters_files()
+    here, users, machines = clusters_file_candidates()
     assert clusters_file() in (users, machines)
     users.parent.mkdir(parents=True)
     users.touch()
@@ -100,8 +100,8 @@ def test_a_new_file_never_hides_an_older_one(shell, tmp_path):
 
 def test_a_user_without_a_home_needs_no_clusters_file(shell):
     """As in a container, where TEMPORAL_ADDRESS is enough."""
-    here, _, machines = clusters_files()
-    shell.setattr("memberflow.settings.clusters_files", lambda: (here, machines))
+    here, _, machines = clusters_file_candidates()
+    shell.setattr("memberflow.settings.clusters_file_candidates", lambda: (here, machines))
     shell.setattr("os.geteuid", lambda: 1000)
     assert clusters_file() == here
 
@@ -109,7 +109,7 @@ def test_a_user_without_a_home_needs_no_clusters_file(shell):
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root can give a file away")
 def test_a_clusters_file_of_another_user(shell, tmp_path):
     """It could name any file of ours as a password, for a server of that user's."""
-    here = clusters_files()[0]
+    here = clusters_file_candidates()[0]
     here.touch()
     os.chown(here, 65534, 65534)
     with pytest.raises(InvalidConfiguration, match="belongs to another user"):

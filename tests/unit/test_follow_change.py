@@ -7,12 +7,12 @@ from temporalio.api.workflow.v1 import WorkflowExecutionInfo
 from temporalio.service import RPCError, RPCStatusCode
 
 from memberflow.cli.member_env import MemberEnvWriter
-from memberflow.client.change_status import _HANDOVER, _VIEW
+from memberflow.client.change_status import _MEMBER_ENV_ADAPTER, _VIEW_ADAPTER
 from memberflow.client.errors import FAILED, UNAVAILABLE, USAGE, CommandError
 from memberflow.client.follow import describe_interruption, poll_interval
-from memberflow.client.outcomes import checked_outcome
+from memberflow.client.outcomes import parse_outcome
 from memberflow.client.runs import Run
-from memberflow.client.start import differences, make_request
+from memberflow.client.start import make_request, request_differences
 from memberflow.messages.outcomes import Outcome
 from memberflow.messages.requests import JoinRequest, RemoveRequest, ReplaceRequest
 
@@ -29,7 +29,7 @@ def join(**more):
 def test_the_same_request_by_another_caller_is_no_other_request():
     """Who asks, and the order of the peer URLs, make no difference."""
     other = {**JOIN, "requested_by": "bob", "peer_urls": JOIN["peer_urls"][::-1]}
-    assert differences(join(), other) == []
+    assert request_differences(join(), other) == []
 
 
 @pytest.mark.parametrize("given", [True, False])
@@ -37,7 +37,7 @@ def test_a_missing_member_is_no_difference_once_the_change_runs(given):
     """Ansible asks for `--ignore-missing` as soon as the new member votes."""
     first = make_request(ReplaceRequest, **JOIN, old="etcd-3", ignore_missing=given)
     again = make_request(ReplaceRequest, **JOIN, old="etcd-3", ignore_missing=not given)
-    assert differences(again, first.model_dump(mode="json")) == []
+    assert request_differences(again, first.model_dump(mode="json")) == []
 
 
 @pytest.mark.parametrize(
@@ -50,13 +50,13 @@ def test_a_missing_member_is_no_difference_once_the_change_runs(given):
 )
 def test_a_different_request_is_named_by_its_difference(running, told):
     """The equal fields would say nothing."""
-    assert differences(join(), {**JOIN, **running}) == [told]
+    assert request_differences(join(), {**JOIN, **running}) == [told]
 
 
 def test_a_flag_is_named_by_its_state():
     """`--force` on a removal that was started without."""
     asked = make_request(RemoveRequest, cluster="prod", member="n", force=True)
-    assert differences(asked, {"cluster": "prod", "member": "n"}) == ["force: off (yours: on)"]
+    assert request_differences(asked, {"cluster": "prod", "member": "n"}) == ["force: off (yours: on)"]
 
 
 # ---- what newer versions send ----
@@ -66,15 +66,15 @@ def test_one_field_more_is_left_out():
     """A newer worker's outcome, view and handover are read by this version."""
     known = {"cluster": "prod", "member": "n", "outcome": "promoted", "workflow_id": "w", "run_id": "r"}
     assert Outcome.model_validate({**known, "mood": "fine"}).outcome == "promoted"
-    assert _VIEW.validate_python({"what": "w", "stage": "sync", "mood": "fine"}).stage == "sync"
+    assert _VIEW_ADAPTER.validate_python({"what": "w", "stage": "sync", "mood": "fine"}).stage == "sync"
     values = {"name": "n", "initial_cluster": "n=http://a:1", "initial_advertise_peer_urls": "http://a:1"}
-    assert _HANDOVER.validate_python({**values, "mood": "fine"}).name == "n"
+    assert _MEMBER_ENV_ADAPTER.validate_python({**values, "mood": "fine"}).name == "n"
 
 
 def test_an_outcome_that_cannot_be_read_is_told_in_words():
     """A kind of a newer version is no crash of this one, and nothing of it is lost."""
     with pytest.raises(CommandError) as unread:
-        checked_outcome({"cluster": "prod", "member": "n", "outcome": "moved", "workflow_id": "w", "run_id": "r"})
+        parse_outcome({"cluster": "prod", "member": "n", "outcome": "moved", "workflow_id": "w", "run_id": "r"})
     assert (unread.value.code, "moved" in unread.value.message) == (FAILED, True)
 
 

@@ -7,7 +7,7 @@ from contextlib import AsyncExitStack
 
 from memberflow.local.processes import free_port
 from memberflow.monitoring import endpoint
-from memberflow.monitoring.endpoint import serving
+from memberflow.monitoring.endpoint import serve_http
 
 
 async def fine():
@@ -30,7 +30,7 @@ async def get(port, path):
 async def test_each_path_has_its_answer():
     """A slip in a probe is an answer, too."""
     port = free_port()
-    async with serving(("127.0.0.1", port), {"/healthz": fine, "/metrics": broken}):
+    async with serve_http(("127.0.0.1", port), {"/healthz": fine, "/metrics": broken}):
         assert await get(port, "/healthz?verbose") == (200, "ok\n")
         assert await get(port, "/metrics") == (503, "no answer: KeyError\n")
         assert await get(port, "/") == (404, "there are /healthz, /metrics\n")
@@ -40,7 +40,7 @@ async def test_silent_clients_keep_no_other_from_its_answer(monkeypatch):
     """The one that came first makes room."""
     monkeypatch.setattr(endpoint, "_MAX_CLIENTS", 3)
     port = free_port()
-    async with serving(("127.0.0.1", port), {"/healthz": fine}), AsyncExitStack() as stack:
+    async with serve_http(("127.0.0.1", port), {"/healthz": fine}), AsyncExitStack() as stack:
         silent = []
         for _ in range(4):
             reader, writer = await asyncio.open_connection("127.0.0.1", port)
@@ -52,7 +52,7 @@ async def test_silent_clients_keep_no_other_from_its_answer(monkeypatch):
 async def test_a_burst_of_clients_keeps_few_connections(monkeypatch):
     monkeypatch.setattr(endpoint, "_MAX_CLIENTS", 3)
     port = free_port()
-    async with serving(("127.0.0.1", port), {"/healthz": fine}), AsyncExitStack() as stack:
+    async with serve_http(("127.0.0.1", port), {"/healthz": fine}), AsyncExitStack() as stack:
         burst = await asyncio.gather(*(asyncio.open_connection("127.0.0.1", port) for _ in range(20)))
         ends = []
         for reader, writer in burst:
@@ -64,9 +64,9 @@ async def test_a_burst_of_clients_keeps_few_connections(monkeypatch):
 
 async def test_a_client_that_says_nothing_is_left(monkeypatch):
     """However many bytes came."""
-    monkeypatch.setattr(endpoint, "_PATIENCE", 0.1)
+    monkeypatch.setattr(endpoint, "_REQUEST_TIMEOUT", 0.1)
     port = free_port()
-    async with serving(("127.0.0.1", port), {"/healthz": fine}):
+    async with serve_http(("127.0.0.1", port), {"/healthz": fine}):
         reader, writer = await asyncio.open_connection("127.0.0.1", port)
         writer.write(b"GET /healthz HTTP/1.1\r\nHost: x\r\n")
         assert await asyncio.wait_for(reader.read(), 5) == b""

@@ -26,7 +26,7 @@ def test_any_voter_that_was_heard_before_may_have_the_call():
     assert ids(possible_recipients(cluster(3, learner()), "1")) == ["1", "2", "3"]
     assert ids(possible_recipients(cluster(3, learner(), down=("3",)), "1")) == ["1", "2"]
     assert ids(possible_recipients(cluster(3, learner(), down=("3",)), "3")) == ["1", "2", "3"]
-    assert ids(possible_recipients(cluster(3), "1", leaving="3")) == ["1", "2"]
+    assert ids(possible_recipients(cluster(3), "1", removed_id="3")) == ["1", "2"]
 
 
 def test_who_follows_nobody_is_not_heard():
@@ -54,7 +54,7 @@ class Timed(FakeEtcd):
     def connect(self, name):
         return self
 
-    def expecting(self, cluster_id, also=()):
+    def pinned_to(self, cluster_id, also=()):
         assert cluster_id == CLUSTER_ID
         return self
 

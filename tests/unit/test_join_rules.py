@@ -9,12 +9,12 @@ from status_builders import NEW_ID, NEW_URL, cluster, context, evaluate, learner
 
 from memberflow.membership.failure_tolerance import failure_tolerance, keeps_failure_tolerance
 from memberflow.membership.join_rules import (
-    contradicts,
     evaluate_add,
     evaluate_promote,
     evaluate_promotion_verified,
     evaluate_rollback,
     evaluate_sync,
+    has_split_view,
 )
 from memberflow.membership.model import Alarm, RaftProgress
 from memberflow.membership.policy import Policy
@@ -265,7 +265,7 @@ def test_verified(case):
     """A promote is verified when everybody says so, the new voter included."""
     status, expected = VERIFY[case]
     check(evaluate_promotion_verified(status, context(NEW_ID)), expected)
-    assert not contradicts(status, context(NEW_ID))
+    assert not has_split_view(status, context(NEW_ID))
 
 
 def test_split_view_is_a_contradiction():
@@ -273,7 +273,7 @@ def test_split_view_is_a_contradiction():
     statuses = {"1": member_status("1"), NEW_ID: member_status(NEW_ID, is_learner=True)}
     status = cluster(1, NEW_VOTER, statuses=statuses)
     check(evaluate_promotion_verified(status, context(NEW_ID)), "itself says learner")
-    assert contradicts(status, context(NEW_ID))
+    assert has_split_view(status, context(NEW_ID))
 
 
 @pytest.mark.parametrize(

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from memberflow.membership.checks import bugs_of
+from memberflow.membership.checks import known_bugs_in
 
 MEMBER_UPDATE, COME_BACK, UNSTARTED, INCONSISTENT, DEFRAGMENT, PERMISSIONS = (
     *(
@@ -42,6 +42,6 @@ BUGS = {
 @pytest.mark.parametrize("version", BUGS)
 def test_the_bugs_of_a_version(version):
     """Those that bear on membership changes, and no others."""
-    found = bugs_of(version)
+    found = known_bugs_in(version)
     assert len(BUGS[version]) == len(found)
     assert all(start in text for start, text in zip(BUGS[version], found, strict=True))

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 
-from memberflow.logs import Repeats
+from memberflow.logs import RateLimitFilter
 
 
 class Log:
@@ -12,7 +12,7 @@ class Log:
 
     def __init__(self):
         self.now = 0.0
-        self._filter = Repeats(lambda: self.now)
+        self._filter = RateLimitFilter(lambda: self.now)
 
     def lines(self, *texts, level=logging.WARNING):
         """The texts that are written."""

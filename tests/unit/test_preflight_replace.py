@@ -17,7 +17,7 @@ from status_builders import (
     voter,
 )
 
-from memberflow.membership.checks import refusal
+from memberflow.membership.checks import first_refusal
 from memberflow.membership.join_rules import evaluate_add
 from memberflow.membership.model import Alarm
 from memberflow.membership.policy import Policy
@@ -88,9 +88,9 @@ def test_order(case):
     """Which half comes first, and why? The plan says it in the same words."""
     status, request, expected = ORDERS[case]
     first = choose_order(status, old_of(status, request), request)
-    assert expected == (first.half, first.why)
+    assert expected == (first.order, first.reason)
     told = [c.verdict.message for c in replace_checks(status, request) if c.name == "order" and c.verdict.kind == "ok"]
-    assert set(told) <= {f"{first.half}: {first.why}"}
+    assert set(told) <= {f"{first.order}: {first.reason}"}
 
 
 IMPOSSIBLE = {
@@ -104,7 +104,7 @@ IMPOSSIBLE = {
 def test_an_order_that_is_impossible_is_refused(case):
     """Nothing was done; the reason is the one that decides the order."""
     status, request, (_, why) = IMPOSSIBLE[case]
-    check = refusal(replace_checks(status, request))
+    check = first_refusal(replace_checks(status, request))
     assert check.code == "OrderImpossible"
     assert check.message.endswith(f"can't be replaced add-first: {why}")
     assert "--order remove-first" in check.hint
@@ -112,19 +112,19 @@ def test_an_order_that_is_impossible_is_refused(case):
 
 def test_an_old_member_by_name_must_not_share_a_peer_url_with_the_new_one():
     """Repeated, it would find the new member under that URL; the ID is nobody else's ever."""
-    check = refusal(replace_checks(cluster(3), replace_request(url=OLD_URL)))
+    check = first_refusal(replace_checks(cluster(3), replace_request(url=OLD_URL)))
     assert check.code == "AmbiguousMember"
     assert "etcd-3 (3) has a peer URL of the new one, and is given by its name" in check.message
     assert "give the ID 3" in check.hint
     for wanted in ("3", voter(3)):
-        assert refusal(replace_checks(cluster(3), replace_request("3", url=OLD_URL), wanted=wanted)) is None
+        assert first_refusal(replace_checks(cluster(3), replace_request("3", url=OLD_URL), wanted=wanted)) is None
 
 
 def test_a_removal_that_comes_first_is_judged_at_once():
     """On the final size: the new voter is returning. What is refused says what the judgement says."""
     remove_first = replace_request(order="remove-first")
-    assert refusal(replace_checks(cluster(3, down=("3",)), policy=Policy())) is None
-    assert refusal(replace_checks(cluster(3, down=("3",)), policy=Policy(min_voters=4))) is None
+    assert first_refusal(replace_checks(cluster(3, down=("3",)), policy=Policy())) is None
+    assert first_refusal(replace_checks(cluster(3, down=("3",)), policy=Policy(min_voters=4))) is None
     cases = {
         "TooFewVoters": (cluster(3), Policy()),
         "QuorumAtRisk": (cluster(5, down=("4",)), Policy()),
@@ -134,7 +134,7 @@ def test_a_removal_that_comes_first_is_judged_at_once():
         request = replace_request(f"etcd-{len(status.members)}", order="remove-first")
         old = old_of(status, request)
         verdict = evaluate_removal(status, context(old.id, policy, is_replacement_pending=True))
-        assert refusal(replace_checks(status, request, policy)) == verdict
+        assert first_refusal(replace_checks(status, request, policy)) == verdict
         assert error == verdict.code
     assert verdict_named("removal", replace_checks(cluster(5), remove_first)).message == "etcd-3 (3) can be removed"
 
@@ -143,18 +143,20 @@ def test_a_removal_that_comes_first_is_judged_at_once():
 def test_a_live_member_does_not_go_before_its_successor_can_come(status):
     """The new one has its peer URL, so it would leave first, and the cluster would be one voter short for long."""
     status = replace(status, statuses={**status.statuses, "1": member_status("1", version="3.5.20")})
-    check = refusal(replace_checks(status, replace_request("3", url=OLD_URL)))
+    check = first_refusal(replace_checks(status, replace_request("3", url=OLD_URL)))
     assert (check.code, "lives and would leave first" in check.message) == ("SuccessorBlocked", True)
-    assert refusal(replace_checks(cluster(4, list_conflicts=("etcd-2",)), replace_request("3", url=OLD_URL))) is None, (
-        "that passes by itself"
-    )
+    assert (
+        first_refusal(replace_checks(cluster(4, list_conflicts=("etcd-2",)), replace_request("3", url=OLD_URL))) is None
+    ), "that passes by itself"
     dead = cluster(3, down=("3",), statuses={"1": member_status("1", version="3.5.20"), "2": member_status("2")})
-    assert refusal(replace_checks(dead, replace_request("3", url=OLD_URL))) is None
+    assert first_refusal(replace_checks(dead, replace_request("3", url=OLD_URL))) is None
 
 
 def test_force_is_passed_to_the_removal():
     """The operator's to judge."""
-    assert refusal(replace_checks(cluster(3), replace_request(order="remove-first", force=True), Policy())) is None
+    assert (
+        first_refusal(replace_checks(cluster(3), replace_request(order="remove-first", force=True), Policy())) is None
+    )
 
 
 def test_a_removal_that_comes_last_is_told_by_its_spare():
@@ -185,17 +187,17 @@ def test_a_removal_that_comes_first_is_no_end():
 def test_between_its_halves_the_removal_is_judged_without_the_new_voter():
     """A replace in a cluster of one has two voters then, and goes on to one. No other change may do that."""
     between, request = cluster(1, NEW_VOTER), replace_request("etcd-1")
-    assert refusal(replace_checks(between, request, Policy(), successor=NEW_VOTER.id)) is None
-    assert refusal(replace_checks(between, request, Policy())).name == "TooFewVoters"
+    assert first_refusal(replace_checks(between, request, Policy(), successor=NEW_VOTER.id)) is None
+    assert first_refusal(replace_checks(between, request, Policy())).name == "TooFewVoters"
 
 
 def test_a_corrupt_member_goes_first():
     """Nothing may be copied from it; the corrupt member's alarm does not stand in the way of its own replacement."""
     corrupt = {**cluster(3).statuses, "3": member_status("3", alarms=(Alarm("3", "CORRUPT"),))}
     status = cluster(3, statuses=corrupt)
-    assert choose_order(status, status.member("3"), replace_request()).half == "remove-first"
-    assert refusal(replace_checks(status)) is None
-    assert refusal(replace_checks(status, replace_request("etcd-2"))).name == "CorruptAlarm"
+    assert choose_order(status, status.member("3"), replace_request()).order == "remove-first"
+    assert first_refusal(replace_checks(status)) is None
+    assert first_refusal(replace_checks(status, replace_request("etcd-2"))).name == "CorruptAlarm"
 
 
 NEWCOMERS = {
@@ -241,5 +243,5 @@ def test_corruption_is_not_copied():
     """A new member would take it over from whomever it learns; no order mends that."""
     status = cluster(3, statuses={"1": member_status("1", alarms=[Alarm("2", "CORRUPT")])})
     for request in (replace_request(order="add-first"), replace_request(order="remove-first")):
-        check = refusal(replace_checks(status, request))
+        check = first_refusal(replace_checks(status, request))
         assert (check.code, check.message) == ("CorruptAlarm", evaluate_add(status, context()).message)

@@ -140,22 +140,22 @@ def test_the_highest_term_decides_who_leads(said, leader, term):
 def test_a_term_without_a_quorum_is_refuted(terms, voters, liars):
     """It began with the votes of a quorum, so too many voters at earlier terms prove that it never did."""
     told = {who: parsing.read_status(answer(int(who, 16), raftTerm=term), (who,)) for who, term in terms.items()}
-    assert set(parsing.refuted(told, voters)) == set(liars)
+    assert set(parsing.find_refuted_terms(told, voters)) == set(liars)
 
 
 def test_the_list_of_most_voters():
     """Each voter counts once, however many client URLs it has; the first list wins a tie."""
     one, other = members(row(1), row(2)), members(row(1))
-    assert parsing.common_list(listed(a=other, b=one, c=one)) == one
-    assert parsing.common_list(listed(a=other, b=one)) == other
+    assert parsing.majority_member_list(listed(a=other, b=one, c=one)) == one
+    assert parsing.majority_member_list(listed(a=other, b=one)) == other
     lists = {"u1": ("a", other), "u2": ("a", other), "u3": ("b", one), "u4": ("c", one)}
-    assert parsing.common_list(lists) == one
+    assert parsing.majority_member_list(lists) == one
 
 
 def test_an_answer_at_anothers_url_is_none_of_a_member():
     """A member that lies could speak for a dead one."""
     rows = members(row(1, clients=["http://a"]), row(2, clients=["http://b"]))
-    statuses, silent = parsing.identify(rows, {"http://a": LATE, "http://b": answer(1)}, ())
+    statuses, silent = parsing.match_statuses_to_members(rows, {"http://a": LATE, "http://b": answer(1)}, ())
     assert statuses == {}
     assert silent == {"1": str(LATE), "2": "http://b answers as member 1"}
 
@@ -196,7 +196,7 @@ def test_a_list_that_differs_is_told(others, told):
 def test_members_that_left_make_no_difference():
     """In the middle of an upgrade, some voters list them again and others don't (etcd#20967)."""
     clean, full = members(row(1), row(2)), members(row(1), row(2), row(3), row(4))
-    found, list_conflicts = parsing.agree_on_members(listed(a=full, b=clean), left=("3", "4"))
+    found, list_conflicts = parsing.agree_on_members(listed(a=full, b=clean), zombie_ids=("3", "4"))
     assert ([m.id for m in found if m.is_zombie], list_conflicts) == (["3", "4"], ())
 
 
@@ -204,7 +204,7 @@ def test_members_that_follow_one_leader_are_one_cluster():
     """However much their lists differ: nobody is told to stop half of it."""
     lists = listed(a=members(row(1), row(2), row(3), row(4)), b=members(row(1), row(2)))
     assert parsing.agree_on_members(lists)[1][0].startswith("another cluster")
-    assert parsing.agree_on_members(lists, united=("a", "b"))[1] == (
+    assert parsing.agree_on_members(lists, same_leader_ids=("a", "b"))[1] == (
         "b lists 3 voter http://p3:1, 4 voter http://p4:1",
     )
 
@@ -249,7 +249,7 @@ def test_answers_of_another_cluster_are_an_error_and_no_evidence():
     """Its leader, its term and its member list would be taken for this cluster's."""
     late = EtcdError(Kind.DeadlineExceeded, "late")
     answers = {"http://a": answer(1), "http://b": late, "http://c": answer(3, cluster=OTHER)}
-    checked = parsing.of_cluster(answers, CLUSTER)
+    checked = parsing.reject_other_clusters(answers, CLUSTER)
     assert (checked["http://a"], checked["http://b"]) == (answers["http://a"], late)
     assert isinstance(checked["http://c"], WrongCluster)
 
@@ -271,8 +271,8 @@ LATE = EtcdError(Kind.DeadlineExceeded, "too late", "DEADLINE_EXCEEDED", URL)
 def test_who_answers_as_somebody_else_stays_silent(answers, why):
     """A worker on an etcd host would take its neighbour for the learner: etcd advertises localhost by default."""
     rows = members(row(1, clients=["http://voter:2379"]), row(9, learner=True, clients=[URL]))
-    checked = parsing.of_cluster({"http://voter:2379": answer(1), **answers}, CLUSTER)
-    statuses, silent = parsing.identify(rows, checked, ())
+    checked = parsing.reject_other_clusters({"http://voter:2379": answer(1), **answers}, CLUSTER)
+    statuses, silent = parsing.match_statuses_to_members(rows, checked, ())
     assert list(statuses) == ["1"]
     assert silent == {"9": why}
 
@@ -280,7 +280,7 @@ def test_who_answers_as_somebody_else_stays_silent(answers, why):
 def test_every_client_url_has_its_own_reason():
     """And a member without one has said nothing yet."""
     rows = members(row(1, clients=["http://a", "http://b"]), row(2, ""))
-    _, silent = parsing.identify(rows, {"http://a": answer(3), "http://b": LATE}, ())
+    _, silent = parsing.match_statuses_to_members(rows, {"http://a": answer(3), "http://b": LATE}, ())
     assert silent == {
         "1": f"http://a answers as member 3; {LATE}",
         "2": "has published no client URL yet",
@@ -290,14 +290,16 @@ def test_every_client_url_has_its_own_reason():
 def test_one_of_its_urls_is_enough():
     """Whichever it is, also one that the list doesn't have: the member said its own ID."""
     rows = members(row(1, clients=["http://a", "http://b"]), row(2))
-    statuses, silent = parsing.identify(rows, {"http://a": LATE, "http://b": answer(1), "x": answer(2)}, ())
+    statuses, silent = parsing.match_statuses_to_members(
+        rows, {"http://a": LATE, "http://b": answer(1), "x": answer(2)}, ()
+    )
     assert (set(statuses), silent) == ({"1", "2"}, {})
 
 
 def test_a_member_that_is_being_removed_counts_as_not_asked():
     """Whatever came in before."""
     rows = members(row(1, clients=["http://a"]))
-    statuses, silent = parsing.identify(rows, {"http://a": answer(1)}, ["1"])
+    statuses, silent = parsing.match_statuses_to_members(rows, {"http://a": answer(1)}, ["1"])
     assert (statuses, silent) == ({}, {"1": "not asked, because it is being removed"})
 
 
@@ -308,7 +310,9 @@ ANSWERS = st.one_of(st.just(LATE), st.builds(answer, st.integers(1, 5), cluster=
 def test_every_member_either_answers_or_has_a_reason(answers, avoid):
     """Never both, never neither, never somebody who is not in the list."""
     rows = members(*(row(n, clients=[f"http://c{n}"]) for n in range(1, 5)))
-    statuses, silent = parsing.identify(rows, parsing.of_cluster(answers, CLUSTER), {str(n) for n in avoid})
+    statuses, silent = parsing.match_statuses_to_members(
+        rows, parsing.reject_other_clusters(answers, CLUSTER), {str(n) for n in avoid}
+    )
     assert sorted([*statuses, *silent]) == ["1", "2", "3", "4"]
     assert all(who == found.member_id for who, found in statuses.items())
     assert all(silent.values())

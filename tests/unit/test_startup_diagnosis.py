@@ -18,7 +18,7 @@ from memberflow.membership.verdicts import Wait
 from memberflow.messages.activity_io import StepInput
 
 REFUSED = EtcdError(Kind.Unreachable, f"{NEW_URL}: connection refused")
-GUARDED = EtcdError(Kind.Guarded, "certificate required")
+GUARDED = EtcdError(Kind.ClientCertRequired, "certificate required")
 NOT_STARTED = Wait("member etcd-9 has not started", phase="not started")
 
 

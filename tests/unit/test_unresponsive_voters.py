@@ -8,7 +8,7 @@ from dataclasses import replace
 import pytest
 from status_builders import cluster
 
-from memberflow.cli.status import summary
+from memberflow.cli.status import summarize_health
 from memberflow.etcd import client
 from memberflow.etcd.client import classify_unresponsive_voters
 from memberflow.membership.etcd_errors import EtcdError, Kind
@@ -49,7 +49,7 @@ def test_a_voter_whose_log_moves_lives():
 
 def test_a_voter_that_froze_is_down(monkeypatch):
     """Raft still replicates to it, and its log stands still."""
-    monkeypatch.setattr(client, "ACKNOWLEDGED_WITHIN", 0.05)
+    monkeypatch.setattr(client, "ACK_TIMEOUT", 0.05)
     assert heard(Raft("1", "2")) == ((), ())
 
 
@@ -98,7 +98,7 @@ def test_nothing_is_asked_where_every_voter_answers():
 )
 def test_the_first_line_counts_every_voter_that_is_silent(status, told):
     """Whoever reads no further must not take the cluster for a healthy one."""
-    assert summary(status).endswith(f", etcd 3.7.1. {told}")
+    assert summarize_health(status).endswith(f", etcd 3.7.1. {told}")
 
 
 UNSTARTED = Member("b", "", ("http://10.0.0.9:2380",), (), is_learner=False)

@@ -16,12 +16,12 @@ from status_builders import (
     voter,
 )
 
-from memberflow.membership.checks import refusal
-from memberflow.membership.desired_state import compare
+from memberflow.membership.checks import first_refusal
+from memberflow.membership.desired_state import plan_changes
 from memberflow.membership.failure_tolerance import failure_tolerance
 from memberflow.membership.failures import Failure
 from memberflow.membership.join_rules import evaluate_add
-from memberflow.membership.preflight import find_members, has_joined
+from memberflow.membership.preflight import find_joined_member, find_members
 from memberflow.membership.removal_rules import evaluate_removal
 from memberflow.membership.verdicts import Done, Ready, Refuse
 from memberflow.messages.apply import DesiredMember
@@ -63,7 +63,9 @@ def test_their_name_is_free_and_their_address_is_not():
 )
 def test_a_replacement_is_refused_before_it_stops_half_way(status, why):
     """The dead voter would go, and then etcd would take no successor."""
-    refused = refusal(replace_checks(status, replace_request("etcd-3" if "3" in status.unresponsive else "etcd-2")))
+    refused = first_refusal(
+        replace_checks(status, replace_request("etcd-3" if "3" in status.unresponsive else "etcd-2"))
+    )
     assert refused
     assert refused.code == Failure.ZOMBIE_MEMBER
     assert why in refused.message
@@ -74,7 +76,7 @@ def test_who_has_their_address_is_judged_as_any_member():
     status = cluster(3, SHARED)
     joining = context(name="etcd-3", url="http://10.0.0.3:2380")
     assert evaluate_add(status, joining) == Done("3")
-    assert has_joined(status, joining) == voter(3)
+    assert find_joined_member(status, joining) == voter(3)
     assert status.endpoints_of("3") == ("http://10.0.0.3:2379",)
 
 
@@ -90,7 +92,7 @@ def test_they_are_no_members_of_a_list():
     for url in ("http://10.0.0.4:2380", "http://10.0.0.9:2380"):
         wanted = [DesiredMember(name=m.name, peer_urls=m.peer_urls) for m in cluster(3).members]
         wanted.append(DesiredMember(name="etcd-4", peer_urls=(url,)))
-        way = compare(cluster(3, LEFT), wanted, LOOSE, prune=False)
+        way = plan_changes(cluster(3, LEFT), wanted, LOOSE, prune=False)
         assert [step.what for step in way.steps] == ["etcd-4 joins"]
 
 
@@ -99,10 +101,10 @@ def test_who_may_have_left_goes_by_force_alone():
     own = {i: member_status(i, version="3.6.16") for i in "123"}
     silent = cluster(4, statuses=own, progress={}, unknown_voters=("4",))
     for refused in (
-        refusal(replace_checks(silent, replace_request("etcd-4"))),
-        refusal(removal_checks(silent, context(policy=LOOSE), "etcd-4")),
+        first_refusal(replace_checks(silent, replace_request("etcd-4"))),
+        first_refusal(removal_checks(silent, context(policy=LOOSE), "etcd-4")),
     ):
         assert refused
         assert "may have left before the upgrade" in refused.message
     for status in (silent, cluster(4, down=["4"])):
-        assert refusal(removal_checks(status, context(policy=LOOSE), "etcd-4", force=status is silent)) is None
+        assert first_refusal(removal_checks(status, context(policy=LOOSE), "etcd-4", force=status is silent)) is None

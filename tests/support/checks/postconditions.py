@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from itertools import groupby, pairwise
 
-from memberflow.local.etcd_cluster import LocalMember, promotes
+from memberflow.local.etcd_cluster import LocalMember, promotion_counts
 from support.harness.core import Cluster
 from support.harness.relay import RecordedRequest
 
@@ -43,7 +43,7 @@ class Baseline:
         return successes - self._initial_promotes[0], failures - self._initial_promotes[1]
 
     def _promotes(self) -> tuple[int, int]:
-        return promotes(m.client_url for m in self._cluster.members if m.process is not None)
+        return promotion_counts(m.client_url for m in self._cluster.members if m.process is not None)
 
 
 def no_overlap(requests: Iterable[RecordedRequest]) -> bool:

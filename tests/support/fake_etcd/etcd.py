@@ -26,7 +26,7 @@ class FakeEtcd:
     def __init__(self, cluster: FakeCluster) -> None:
         self.cluster = cluster
 
-    def expecting(self, cluster_id: str, also: Collection[str] = ()) -> FakeEtcd:
+    def pinned_to(self, cluster_id: str, extra_endpoints: Collection[str] = ()) -> FakeEtcd:
         bound = copy(self)
         bound.expected = cluster_id
         return bound

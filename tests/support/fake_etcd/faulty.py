@@ -58,9 +58,9 @@ class FaultyEtcd:
         #: Whether a frozen recipient is thawed automatically. If not, the test must thaw it.
         self.auto_thaw = True
 
-    def expecting(self, cluster_id: str, also: Collection[str] = ()) -> FaultyEtcd:
+    def pinned_to(self, cluster_id: str, extra_endpoints: Collection[str] = ()) -> FaultyEtcd:
         bound = copy(self)  # the copy shares the counters
-        bound._etcd = self._etcd.expecting(cluster_id, also)
+        bound._etcd = self._etcd.pinned_to(cluster_id, extra_endpoints)
         return bound
 
     def expiring_certificates(self) -> tuple[str, ...]:
@@ -238,7 +238,7 @@ class FakeClusters:
     def task_queue(self, cluster: str) -> str:
         return self._task_queue
 
-    def problem(self, cluster: str) -> str:
+    def config_error(self, cluster: str) -> str:
         return ""
 
     def record_cluster_id(self, cluster: str, cluster_id: str) -> None:

@@ -13,7 +13,7 @@ from support.harness.relay import Fault
 @contextmanager
 def another_cluster(harness: Harness) -> Iterator[LocalMember]:
     """Run an unrelated single-member cluster, and yield its member."""
-    member = LocalMember("elsewhere", harness.binary, harness.folder / "elsewhere")
+    member = LocalMember("elsewhere", harness.binary, harness.directory / "elsewhere")
     bootstrap([member], "elsewhere")
     try:
         yield member

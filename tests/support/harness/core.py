@@ -11,7 +11,7 @@ from itertools import count
 from pathlib import Path
 from typing import Any
 
-from memberflow.local.etcd_cluster import LocalFailure, LocalMember, bootstrap
+from memberflow.local.etcd_cluster import LocalMember, LocalStartupError, bootstrap
 from memberflow.local.processes import clean_environment
 from memberflow.local.temporal_server import temporal_cli
 from memberflow.membership.codes import Code
@@ -48,12 +48,12 @@ MAX_IDLE_CLUSTERS = 1
 class Harness:
     """The Temporal server, worker and pool of etcd clusters that the tests share."""
 
-    folder: Path
+    directory: Path
     binary: Path
     server: DevServer
     worker: WorkerProcess | None = None
-    #: Overrides `Policy.end_timeout`, in seconds, for workers started from now on. None keeps the default.
-    end_timeout: float | None = None
+    #: Overrides `Policy.abort_timeout`, in seconds, for workers started from now on. None keeps the default.
+    abort_timeout: float | None = None
     #: Additional tables for the clusters file.
     more_tables: str = ""
     pool: list[Cluster] = field(default_factory=list)
@@ -67,7 +67,7 @@ class Harness:
 
     @property
     def clusters_file(self) -> Path:
-        return self.folder / "clusters.toml"
+        return self.directory / "clusters.toml"
 
     @property
     def env(self) -> dict[str, str]:
@@ -158,8 +158,8 @@ class Harness:
         return [event["eventType"] for event in self.executions.history(workflow_id)]
 
     def start_extra_worker(self, env: dict[str, str] | None = None) -> WorkerProcess:
-        address, seconds = self.server.address, self.end_timeout
-        worker = WorkerProcess(self.folder, address, self.clusters_file, env, end_timeout=seconds)
+        address, seconds = self.server.address, self.abort_timeout
+        worker = WorkerProcess(self.directory, address, self.clusters_file, env, abort_timeout=seconds)
         worker.start()
         return worker
 
@@ -238,12 +238,12 @@ class Harness:
     def _new_cluster(self, size: int, flags: tuple[str, ...], binary: Path | None, *, hosts: bool) -> Cluster:
         name, single_use = f"e2e{next(self.numbers)}", hosts or binary is not None
         cluster = Cluster(self, name, [], {}, binary=binary, single_use=single_use)
-        cluster.hosts = Hosts(self.folder / name / "hosts") if hosts else None
+        cluster.hosts = Hosts(self.directory / name / "hosts") if hosts else None
         for number in range(1, size + 1):
             cluster.new_member(f"etcd-{number}", flags=flags)
         try:
             bootstrap(cluster.members, cluster.name)
-        except LocalFailure:
+        except LocalStartupError:
             cluster.stop()
             raise
         cluster.connected_at = time.monotonic()

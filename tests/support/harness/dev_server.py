@@ -13,15 +13,15 @@ from temporalio.runtime import Runtime
 from temporalio.service import RPCError
 
 from memberflow.client.payloads import DATA_CONVERTER
-from memberflow.local.processes import Child, free_port
-from memberflow.local.temporal_server import database_in, server_command, server_environment
+from memberflow.local.processes import ChildProcess, free_port
+from memberflow.local.temporal_server import database_args, server_command, server_environment
 
 
 @dataclass
 class DevServer:
     """A dev server like that of `memberflow up`, but listening on a plain TCP port."""
 
-    folder: Path
+    directory: Path
     #: Whether to store data in a file, so that the server can be killed and restarted.
     persistent: bool = False
     #: Additional arguments for `temporal server start-dev`.
@@ -29,7 +29,7 @@ class DevServer:
     port: int = field(default_factory=free_port)
     ui_port: int = field(default_factory=free_port)
     #: The most recent process, or None before the first start.
-    process: Child | None = None
+    process: ChildProcess | None = None
     #: None until the server has been started.
     client: Client | None = None
 
@@ -43,7 +43,7 @@ class DevServer:
 
     async def start(self, runtime: Runtime | None = None, timeout: float = 60.0) -> Client:
         """Start the server, and wait until it responds."""
-        self.folder.mkdir(parents=True, exist_ok=True)
+        self.directory.mkdir(parents=True, exist_ok=True)
         process = self.start_process()
         deadline = time.monotonic() + timeout
         while True:
@@ -56,16 +56,16 @@ class DevServer:
                     raise AssertionError(message) from error
                 await asyncio.sleep(0.1)
 
-    def start_process(self) -> Child:
+    def start_process(self) -> ChildProcess:
         """Start the server without waiting for it."""
-        database = database_in(self.folder) if self.persistent else ()
+        database = database_args(self.directory) if self.persistent else ()
         command = server_command(self.port, self.ui_port, *database, *self.extra_args)
-        self.process = Child(command, self.folder / "temporal.log", server_environment(self.folder))
+        self.process = ChildProcess(command, self.directory / "temporal.log", server_environment(self.directory))
         return self.process
 
     async def stop(self) -> None:
         if self.process:
-            self.process.end()
+            self.process.terminate()
 
     def kill(self) -> None:
         assert self.process

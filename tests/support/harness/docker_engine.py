@@ -15,7 +15,7 @@ from pathlib import Path
 from docker import DockerClient
 from docker.errors import DockerException
 
-from memberflow.local.processes import Child
+from memberflow.local.processes import ChildProcess
 from support.harness.etcd_tools import skip_unavailable
 
 DEFAULT_ADDRESS = "unix:///var/run/docker.sock"
@@ -54,13 +54,15 @@ class PrivateEngine:
             reason = "dockerd isn't installed" if not binary else "dockerd needs root"
             skip_unavailable(f"no Docker engine is reachable, and {reason}")
         # Socket paths are limited to 108 characters.
-        self.folder = Path(tempfile.mkdtemp(prefix="memberflow-docker-", dir="/tmp"))
-        self.address = f"unix://{self.folder}/docker.sock"
-        self._daemon = Child(self._command(binary), self.folder / "dockerd.log", {**os.environ, "PATH": _PATH})
+        self.directory = Path(tempfile.mkdtemp(prefix="memberflow-docker-", dir="/tmp"))
+        self.address = f"unix://{self.directory}/docker.sock"
+        self._daemon = ChildProcess(
+            self._command(binary), self.directory / "dockerd.log", {**os.environ, "PATH": _PATH}
+        )
         self._wait()
 
     def _command(self, binary: str) -> list[str]:
-        folder = self.folder
+        folder = self.directory
         (folder / "daemon.json").write_text("{}")
         return [
             *(binary, f"--config-file={folder}/daemon.json", f"--pidfile={folder}/pid", f"--host={self.address}"),
@@ -87,8 +89,8 @@ class PrivateEngine:
 
     def stop(self) -> None:
         """Stop dockerd and its containerd, and delete their data."""
-        self._daemon.end(patience=20)
+        self._daemon.terminate(timeout=20)
         mounts = [line.split()[1] for line in Path("/proc/mounts").read_text().splitlines()]
-        for mount in reversed([m for m in mounts if m.startswith(f"{self.folder}/")]):
+        for mount in reversed([m for m in mounts if m.startswith(f"{self.directory}/")]):
             subprocess.run(["umount", mount], check=False)
-        shutil.rmtree(self.folder, ignore_errors=True)
+        shutil.rmtree(self.directory, ignore_errors=True)

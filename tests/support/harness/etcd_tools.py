@@ -9,7 +9,7 @@ from typing import NoReturn
 
 import pytest
 
-from memberflow.local.binary import MODULE, _build
+from memberflow.local.binary import GO_MODULE_DIR, _build
 from memberflow.settings import cache_dir
 
 #: Contains one directory per Go module that is built for the tests.
@@ -25,7 +25,7 @@ def skip_unavailable(reason: str) -> NoReturn:
 
 def pinned_version() -> str:
     """Return the pinned etcd version."""
-    return str(json.loads((MODULE / "version.json").read_text())["version"])
+    return str(json.loads((GO_MODULE_DIR / "version.json").read_text())["version"])
 
 
 def tool(name: str) -> Path:

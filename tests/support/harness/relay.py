@@ -12,7 +12,7 @@ from typing import Any, Literal
 import grpc
 
 from memberflow.etcd import relay
-from memberflow.etcd.relay import metadata_of
+from memberflow.etcd.relay import forwarded_metadata
 from memberflow.etcd.stubs import rpc_pb2
 
 # Extracts the target member ID from each kind of membership request.
@@ -113,7 +113,7 @@ class Relay(relay.Relay):
                 return
             record.ended = time.time()
 
-    def answer(self, path: str, request: bytes, context: Any) -> bytes:
+    def handle_unary(self, path: str, request: bytes, context: Any) -> bytes:
         fault = self.next_fault(path.rsplit("/", 1)[1]) or Fault("", "pass")
         record = _record_of(path, request, context, fault)
         self.calls.append(record)
@@ -126,11 +126,11 @@ class Relay(relay.Relay):
             context.abort(grpc.StatusCode.UNAVAILABLE, "relay: refused before forwarding")
         if fault.kind == "delay":
             given_up.wait(fault.seconds)
-        forgets = fault.kind == "forget"
-        if given_up.is_set() and not forgets:
+        ignore_cancellation = fault.kind == "forget"
+        if given_up.is_set() and not ignore_cancellation:
             return b""
         record.forwarded = True
-        code, text, response = self.forward(path, request, context, forgets=forgets)
+        code, text, response = self.forward(path, request, context, ignore_cancellation=ignore_cancellation)
         record.code = code.name
         if record.method == "MemberAdd" and code is grpc.StatusCode.OK:
             record.member_id = f"{rpc_pb2.MemberAddResponse.FromString(response).member.ID:x}"
@@ -147,7 +147,7 @@ class Relay(relay.Relay):
             context.abort(code, text)
         return response
 
-    def admits(self, head: bytes) -> bool:
+    def allows_http(self, head: bytes) -> bool:
         """Return whether to forward a plain HTTP request. A request that a fault drops is recorded."""
         method = b" ".join(head.split(b" ", 2)[:2]).decode(errors="replace")
         fault = self.next_fault(method)
@@ -161,7 +161,7 @@ class Relay(relay.Relay):
 
 def _record_of(path: str, request: bytes, context: Any, fault: Fault) -> RecordedRequest:
     """Return the record of a request, including the subject of a membership request."""
-    metadata = tuple((key, str(value)) for key, value in metadata_of(context) if key == "hasleader")
+    metadata = tuple((key, str(value)) for key, value in forwarded_metadata(context) if key == "hasleader")
     record = RecordedRequest(path.rsplit("/", 1)[1], fault=fault.kind if fault.method else "", metadata=metadata)
     if record.method in _SUBJECTS:
         record.member_id = record.subject = f"{_SUBJECTS[record.method](request):x}"

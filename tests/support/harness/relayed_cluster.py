@@ -67,7 +67,7 @@ class Cluster:
         """Create a member and its relay, without adding or starting it. With `small`, its database disk has 4 MB."""
         name = name or f"new-{next(self.numbers)}"
         binary = binary or self.binary or self.harness.binary
-        folder = self.harness.folder / self.name / name
+        folder = self.harness.directory / self.name / name
         if self.hosts:
             port = free_port()
             binary = self.hosts.wrap(name, binary, folder / "data" / "member" / "snap" if small else None)
@@ -248,7 +248,7 @@ class Cluster:
         except Exception:  # noqa: BLE001  (the next test gets a new cluster)
             return False
         for extra in self.members[3:]:
-            shutil.rmtree(extra.folder / "data", ignore_errors=True)
+            shutil.rmtree(extra.directory / "data", ignore_errors=True)
         del self.members[3:]
         for name in list(self.relays):
             if name not in {m.name for m in self.members}:
@@ -275,7 +275,7 @@ class Cluster:
         for relay in self.relays.values():
             relay.stop()
         # etcd preallocates 128 MB for each member's WAL, so a full test run would fill the disk.
-        for data in (self.harness.folder / self.name).glob("*/data"):
+        for data in (self.harness.directory / self.name).glob("*/data"):
             shutil.rmtree(data, ignore_errors=True)
 
 

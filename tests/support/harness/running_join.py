@@ -17,7 +17,7 @@ class Join:
     def __init__(self, cluster: Cluster, new: LocalMember, *args: str, old: str = "") -> None:
         self.cluster = cluster
         self.new = new
-        self.env_file = new.folder.parent / f"{new.name}.env"
+        self.env_file = new.directory.parent / f"{new.name}.env"
         cluster.harness.write_clusters_file()
         self.command = cluster.harness.command(
             *(("replace", cluster.name, old, new.name) if old else ("join", cluster.name, new.name)),

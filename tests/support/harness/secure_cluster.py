@@ -13,7 +13,7 @@ from memberflow.etcd.connection import Connection
 from memberflow.etcd.stubs import rpc_pb2
 from memberflow.local.etcd_cluster import LocalMember, kill_all
 from memberflow.membership.errors import ClusterUnreachable
-from memberflow.membership.etcd import Access
+from memberflow.membership.etcd import ConnectionConfig
 from memberflow.membership.model import ClusterStatus
 from support.harness.command import eventually
 from support.harness.member import Member
@@ -37,10 +37,10 @@ class SecureCluster:
             (folder / f"{name}.key").chmod(0o600)
         self.members = [self.new_member(f"etcd-{number}") for number in (1, 2, 3)]
         files = {"ca": folder / "ca.crt", "cert": folder / "client.crt", "key": folder / "client.key"}
-        self._anonymous = Access(tuple(m.client_url for m in self.members), **files)
+        self._anonymous = ConnectionConfig(tuple(m.client_url for m in self.members), **files)
         self.access = self._access_for("root", PASSWORD)
 
-    def _access_for(self, name: str, password: str) -> Access:
+    def _access_for(self, name: str, password: str) -> ConnectionConfig:
         file = self._folder / f"{name}.password"
         file.write_text(password)
         file.chmod(0o600)
@@ -61,25 +61,25 @@ class SecureCluster:
         voters = ",".join(f"{m.name}={m.peer_url}" for m in self.members)
         for member in self.members:
             member.start({"ETCD_INITIAL_CLUSTER": voters, "ETCD_INITIAL_ADVERTISE_PEER_URLS": member.peer_url})
-            member.wait_until_it_answers_peers()
+            member.wait_for_peer_port()
         eventually(lambda: len(self._wait_for_status(self._anonymous).statuses) == 3, "three voters that serve")
         if auth:
             self._enable_auth()
 
     def _enable_auth(self) -> None:
         connection = Connection(self.members[0].client_url, self._anonymous)
-        connection.calls["UserAdd"](rpc_pb2.AuthUserAddRequest(name="root", password=PASSWORD))
-        connection.calls["RoleAdd"](rpc_pb2.AuthRoleAddRequest(name="root"))
-        connection.calls["UserGrantRole"](rpc_pb2.AuthUserGrantRoleRequest(user="root", role="root"))
-        connection.calls["AuthEnable"](rpc_pb2.AuthEnableRequest())
+        connection.methods["UserAdd"](rpc_pb2.AuthUserAddRequest(name="root", password=PASSWORD))
+        connection.methods["RoleAdd"](rpc_pb2.AuthRoleAddRequest(name="root"))
+        connection.methods["UserGrantRole"](rpc_pb2.AuthUserGrantRoleRequest(user="root", role="root"))
+        connection.methods["AuthEnable"](rpc_pb2.AuthEnableRequest())
 
     def rotate(self, name: str, password: str) -> None:
         """Create another user with the root role, and switch `access` to it."""
         token = self.token(self.access)
         connection = Connection(self.members[0].client_url, self._anonymous)
         metadata = [("token", token)]
-        connection.calls["UserAdd"](rpc_pb2.AuthUserAddRequest(name=name, password=password), metadata=metadata)
-        connection.calls["UserGrantRole"](rpc_pb2.AuthUserGrantRoleRequest(user=name, role="root"), metadata=metadata)
+        connection.methods["UserAdd"](rpc_pb2.AuthUserAddRequest(name=name, password=password), metadata=metadata)
+        connection.methods["UserGrantRole"](rpc_pb2.AuthUserGrantRoleRequest(user=name, role="root"), metadata=metadata)
         self.access = self._access_for(name, password)
 
     def another_ca(self) -> Path:
@@ -88,11 +88,11 @@ class SecureCluster:
         trustme.CA().cert_pem.write_to_path(file)
         return file
 
-    def token(self, access: Access) -> str:
+    def token(self, access: ConnectionConfig) -> str:
         """Return a new auth token for the user in `access`."""
         client = EtcdClient(access)
         client.check_status()
-        token = client._calls.token
+        token = client._rpc.token
         assert token
         return token.value
 
@@ -100,7 +100,7 @@ class SecureCluster:
         """Run a status check with the client certificate and user."""
         return self._wait_for_status(self.access)
 
-    def _wait_for_status(self, access: Access) -> ClusterStatus:
+    def _wait_for_status(self, access: ConnectionConfig) -> ClusterStatus:
         def try_check_status() -> ClusterStatus | None:
             try:
                 return EtcdClient(access).check_status()

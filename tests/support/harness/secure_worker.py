@@ -28,7 +28,7 @@ from memberflow.messages.outcomes import Outcome
 from memberflow.messages.requests import JoinRequest
 from support.fake_etcd.scenarios import until
 from support.harness.secure_cluster import SecureCluster
-from worker import make_workers, running
+from worker import make_workers, running_workers
 
 NAME = "secure"
 
@@ -127,7 +127,7 @@ class SecureDeployment:
 
     def token(self) -> str:
         """Return the worker's current auth token for the cluster."""
-        token = self.clusters.connect(NAME)._calls.token  # type: ignore[attr-defined]
+        token = self.clusters.connect(NAME)._rpc.token  # type: ignore[attr-defined]
         assert token
         assert token.value
         return str(token.value)
@@ -170,6 +170,6 @@ async def secure_worker(temporal: Client, etcd_binary: Path, folder: Path) -> As
         workflows=[ForgedJoin],
         workflow_runner=UnsandboxedWorkflowRunner(),
     )
-    async with running([*make_workers(temporal, clusters, deployment.queue, [deployment.queue]), attacker]):
+    async with running_workers([*make_workers(temporal, clusters, deployment.queue, [deployment.queue]), attacker]):
         yield deployment
     cluster.stop()

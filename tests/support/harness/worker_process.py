@@ -5,21 +5,21 @@ from __future__ import annotations
 import sys
 from pathlib import Path
 
-from memberflow.local.processes import Child, clean_environment, free_port
+from memberflow.local.processes import ChildProcess, clean_environment, free_port
 
-# Runs `memberflow` with `Policy.end_timeout`, which is not configurable, set to its first argument in seconds.
+# Runs `memberflow` with `Policy.abort_timeout`, which is not configurable, set to its first argument in seconds.
 _MAIN_WITH_END_TIMEOUT = """
 import sys
 from datetime import timedelta
 from memberflow.__main__ import main
 from memberflow.membership.policy import Policy
-Policy.end_timeout = timedelta(seconds=float(sys.argv.pop(1)))
+Policy.abort_timeout = timedelta(seconds=float(sys.argv.pop(1)))
 main()
 """
 
 
 class WorkerProcess:
-    """A `memberflow worker` process. If given, `end_timeout` overrides `Policy.end_timeout`, in seconds."""
+    """A `memberflow worker` process. If given, `abort_timeout` overrides `Policy.abort_timeout`, in seconds."""
 
     def __init__(
         self,
@@ -28,9 +28,9 @@ class WorkerProcess:
         clusters_file: Path,
         env: dict[str, str] | None = None,
         *args: str,
-        end_timeout: float | None = None,
+        abort_timeout: float | None = None,
     ) -> None:
-        program = ["-m", "memberflow"] if end_timeout is None else ["-c", _MAIN_WITH_END_TIMEOUT, str(end_timeout)]
+        program = ["-m", "memberflow"] if abort_timeout is None else ["-c", _MAIN_WITH_END_TIMEOUT, str(abort_timeout)]
         self._command = [sys.executable, *program, "worker", *args]
         self._log = folder / f"worker-{free_port()}.log"
         self._env = {
@@ -39,17 +39,17 @@ class WorkerProcess:
             "MEMBERFLOW_CLUSTERS": str(clusters_file),
             **(env or {}),
         }
-        self.process: Child | None = None
+        self.process: ChildProcess | None = None
 
     def start(self) -> None:
-        self.process = Child(self._command, self._log, self._env)
+        self.process = ChildProcess(self._command, self._log, self._env)
 
     def log_text(self) -> str:
         return self._log.read_text(errors="replace")
 
     def stop(self) -> None:
         if self.process:
-            self.process.end(patience=30)
+            self.process.terminate(timeout=30)
 
     def kill(self) -> None:
         if self.process:

@@ -51,7 +51,7 @@ def run_steps(harness: Harness, seed: int, changes: int) -> list[Row]:
         rows.append(row)
         print_row(*cells(step, row))
         if row.broken:
-            (harness.folder / f"change-{step.number}.txt").write_text(row.details)
+            (harness.directory / f"change-{step.number}.txt").write_text(row.details)
             world.close()
             world = World(harness)
     if lost := world.writes.lost():
@@ -81,12 +81,12 @@ def main() -> int:
     parser.add_argument("--changes", type=int, required=True)
     options = parser.parse_args()
     began = time.monotonic()
-    with laboratory("chaos", end_timeout=30.0, env=skewed_clock_env(TIMEOUTS[0])) as harness:
+    with laboratory("chaos", abort_timeout=30.0, env=skewed_clock_env(TIMEOUTS[0])) as harness:
         rows = run_steps(harness, options.seed, options.changes)
     bad = sum(bool(row.broken) for row in rows)
     print_summary(options.seed, rows)
     minutes = (time.monotonic() - began) / 60
-    verdict = f"{bad} broke a promise (logs: {harness.folder})" if bad else "no promise was broken"
+    verdict = f"{bad} broke a promise (logs: {harness.directory})" if bad else "no promise was broken"
     print(f"\nseed {options.seed}: {len(rows)} changes in {minutes:.0f} minutes, {verdict}")
     return 1 if bad else 0
 
