@@ -36,7 +36,7 @@ def inspect_credentials(access: ConnectionConfig, now: datetime | None = None) -
 
 
 def describe_expiry(der: bytes, now: datetime | None = None) -> str | None:
-    """Return "expired on DATE" or "expires on DATE" for a DER certificate, or None if over EXPIRY_WARNING_DAYS remain."""
+    """Return "expired on DATE" or "expires on DATE" for a DER certificate, or None if it is not about to expire."""
     certificate = x509.load_der_x509_certificate(der)
     days = _days_left(certificate, now or datetime.now(UTC))
     if days > EXPIRY_WARNING_DAYS:

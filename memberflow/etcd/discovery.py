@@ -39,7 +39,7 @@ class Discovery:
         self._cache: dict[str, tuple[float, tuple[str, ...]]] = {}
 
     def find(self, domain: str, *, tls: bool) -> tuple[str, ...]:
-        """Return the client URLs in priority order. Raises DiscoveryFailed if the lookup fails and nothing is cached."""
+        """Return the client URLs by priority. Raises DiscoveryFailed if the lookup fails and nothing is cached."""
         service, scheme = ("_etcd-client-ssl", "https") if tls else ("_etcd-client", "http")
         name = f"{service}._tcp.{domain}"
         queried_at, urls = self._cache.get(name, (float("-inf"), ()))

@@ -44,8 +44,8 @@ def find_etcd(
     """
     Return the path of an etcd binary. Slow steps are announced through `report`.
 
-    `module` is the directory that contains the pinned version and the Go module that builds it. Raises EtcdNotFound, listing
-    every source that was tried and why it failed.
+    `module` is the directory that contains the pinned version and the Go module that builds it. Raises EtcdNotFound,
+    listing every source that was tried and why it failed.
     """
     pinned = json.loads((module / "version.json").read_text())
     target = cache / f"etcd-{pinned['version']}"

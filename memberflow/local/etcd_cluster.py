@@ -96,7 +96,7 @@ class LocalMember:
         return True
 
     def wait_until_serving(self, timeout: float = 20.0) -> None:
-        """Wait until the client port responds. Raises LocalStartupError, with the log's tail, after `timeout` seconds."""
+        """Wait until the client port responds. Raises LocalStartupError with the log tail after `timeout` seconds."""
         self._wait_until(self.is_serving, timeout)
 
     def wait_for_peer_port(self, timeout: float = 20.0) -> None:
