@@ -1,10 +1,11 @@
 """
-Measures joins on real etcd and real Temporal beside a floor: a bare client that adds, starts the member and
-sends promote every 100 ms.
+Benchmark joins on real etcd and Temporal against a baseline.
 
-An observer asks the member and the leader every few milliseconds, past every relay, so that both contestants
-are judged by the same clock. Each run of memberflow has a new worker, so that its connections count too.
-`make bench` prints one Markdown table; `RUNS=9 make bench` takes more runs.
+The baseline is a naive client that adds a learner, starts it, and sends MemberPromote every 100 ms. An observer polls
+the new member and the voters every few milliseconds, bypassing the relays, so that both are timed in the same way. Each
+memberflow run uses a new worker, so that its connections are counted too.
+
+`make bench` prints the results as Markdown tables. `RUNS=9` sets the number of runs per row, and `ROWS` selects rows.
 """
 
 from __future__ import annotations
@@ -37,50 +38,56 @@ from support.fake_etcd.scenarios import wait_for_member_env
 from support.harness.core import Cluster, Harness
 from support.harness.dev_server import DevServer
 from support.harness.naive_client import naive_join
-from support.harness.relay import Fault
+from support.harness.relay import Fault, FaultKind
 
 RUNS = int(os.environ.get("RUNS", "5"))
-# Only rows whose name has one of these words in it, separated by semicolons.
-ROWS = os.environ.get("ROWS", "").split(";")
-CHANGES = ("MemberAdd", "MemberPromote", "MemberRemove")
-# A member that comes up is noticed within milliseconds.
-AT_ONCE = {"grpc.initial_reconnect_backoff_ms": 10, "grpc.max_reconnect_backoff_ms": 10}.items()
-COLUMNS = ("start → serving", "serving → voter", "start → voter", "start → known", "lost → known")
+# A semicolon-separated list of substrings. Only the rows whose name contains one of them are measured.
+ROW_FILTERS = os.environ.get("ROWS", "").split(";")
+MUTATION_RPCS = ("MemberAdd", "MemberPromote", "MemberRemove")
+# gRPC options with which the observer notices within milliseconds that a member has started.
+FAST_RECONNECT = {"grpc.initial_reconnect_backoff_ms": 10, "grpc.max_reconnect_backoff_ms": 10}.items()
+# "result" is the moment at which the client receives the outcome of the join.
+DURATION_COLUMNS = ("start → serving", "serving → voter", "start → voter", "start → result", "response lost → result")
+COUNT_COLUMNS = ("adds", "promotes", "other RPCs", "failed RPCs", "connections", "history events")
+
+#: The monotonic time of each named event in a run.
+Timestamps = dict[str, float]
+FaultInjector = Callable[[Cluster, Timestamps], None]
 
 
 class Observer:
-    """When a member served for the first time, and when the cluster called it a voter; a thread for each."""
+    """Records when a new member first serves a request, and when the cluster first lists it as a voter."""
 
     def __init__(self, cluster: Cluster, new: LocalMember) -> None:
-        self._threads = [Thread(target=find, daemon=True) for find in (self._find_serving, self._find_voter)]
+        self._threads = [Thread(target=poll, daemon=True) for poll in (self._poll_serving, self._poll_voter)]
         self._clients = [
-            etcd3.client("127.0.0.1", m.client_port, grpc_options=AT_ONCE) for m in (new, *cluster.members[:3])
+            etcd3.client("127.0.0.1", m.client_port, grpc_options=FAST_RECONNECT) for m in (new, *cluster.members[:3])
         ]
         self._new = new
-        self.serving = self.voter = 0.0
+        self.serving_at = self.voter_at = 0.0
 
     def start(self) -> None:
         for thread in self._threads:
             thread.start()
 
-    def join(self, timeout: float) -> None:
-        """Waits until both are known."""
+    def wait(self, timeout: float) -> None:
+        """Wait until both times have been recorded."""
         for thread in self._threads:
             thread.join(timeout)
         for client in self._clients:
             client.close()
 
-    def _find_serving(self) -> None:
-        while not self._answers():
+    def _poll_serving(self) -> None:
+        while not self._is_serving():
             time.sleep(0.005)
-        self.serving = time.monotonic()
+        self.serving_at = time.monotonic()
 
-    def _find_voter(self) -> None:
+    def _poll_voter(self) -> None:
         while not self._is_voter():
             time.sleep(0.005)
-        self.voter = time.monotonic()
+        self.voter_at = time.monotonic()
 
-    def _answers(self) -> bool:
+    def _is_serving(self) -> bool:
         try:
             return bool(self._clients[0].maintenancestub.Status(rpc_pb2.StatusRequest(), timeout=0.2))
         except grpc.RpcError:
@@ -89,115 +96,127 @@ class Observer:
     def _is_voter(self) -> bool:
         for client in self._clients[1:]:
             try:
-                listed = client.clusterstub.MemberList(rpc_pb2.MemberListRequest(), timeout=0.2).members
+                members = client.clusterstub.MemberList(rpc_pb2.MemberListRequest(), timeout=0.2).members
             except grpc.RpcError:
                 continue
-            return any(self._new.peer_url in m.peerURLs and not m.isLearner for m in listed)
+            return any(self._new.peer_url in m.peerURLs and not m.isLearner for m in members)
         return False
 
 
 @dataclass
-class Run:
-    """What one join took; seconds by column, and counts."""
+class Measurement:
+    """The durations and request counts of one join."""
 
-    seconds: dict[str, float]
-    events: int = 0
-    calls: Counter[str] = field(default_factory=Counter)
-    others: int = 0
-    failed: int = 0
+    #: Seconds, keyed by the entries of DURATION_COLUMNS.
+    durations: dict[str, float]
+    history_events: int = 0
+    #: The number of requests that reached etcd, by method.
+    requests: Counter[str] = field(default_factory=Counter)
+    other_rpcs: int = 0
+    failed_rpcs: int = 0
     connections: int = 0
 
-    def count(self, cluster: Cluster) -> None:
-        """What the relays saw of it."""
-        calls = [call for relay in cluster.relays.values() for call in relay.calls]
-        self.calls = Counter(call.method for call in calls if call.forwarded)
-        self.others = sum(number for method, number in self.calls.items() if method not in CHANGES)
-        self.failed = sum(call.code != "OK" for call in calls)
+    def count_traffic(self, cluster: Cluster) -> None:
+        """Count the requests and connections that the relays recorded."""
+        recorded = [request for relay in cluster.relays.values() for request in relay.calls]
+        self.requests = Counter(request.method for request in recorded if request.forwarded)
+        self.other_rpcs = sum(count for method, count in self.requests.items() if method not in MUTATION_RPCS)
+        self.failed_rpcs = sum(request.code != "OK" for request in recorded)
         self.connections = sum(relay.connections for relay in cluster.relays.values())
+
+    @property
+    def counts(self) -> tuple[int, ...]:
+        """The values for COUNT_COLUMNS."""
+        adds, promotes = self.requests["MemberAdd"], self.requests["MemberPromote"]
+        return adds, promotes, self.other_rpcs, self.failed_rpcs, self.connections, self.history_events
 
 
 @dataclass(frozen=True)
 class Case:
-    """One row of the table: who joins, and what goes wrong."""
+    """One row of the results: the state of the cluster, the injected fault, and which client performs the join."""
 
     name: str
-    spoil: Callable[[Cluster, dict[str, float]], None] = lambda cluster, moments: None
-    #: That the voters hold before the join.
+    inject_fault: FaultInjector = lambda cluster, timestamps: None
+    #: The amount of data, and the number of small keys, that the cluster holds before the join.
     megabytes: int = 0
     keys: int = 0
-    #: Seconds between the handover and the start of the member.
-    late: float = 0.0
-    bare: bool = False
+    #: Seconds between the publication of the member env and the start of the new member.
+    start_delay: float = 0.0
+    #: Whether the naive client performs the join instead of memberflow.
+    baseline: bool = False
 
 
-def lose(kind: str) -> Callable[[Cluster, dict[str, float]], None]:
-    """The answer to the promote gets lost in this way."""
+def lose_promote_response(kind: FaultKind) -> FaultInjector:
+    """Return an injector that lets MemberPromote take effect, and then drops or replaces its response."""
 
-    def spoil(cluster: Cluster, moments: dict[str, float]) -> None:
-        cluster.inject(Fault("MemberPromote", kind, on_response=lambda: moments.setdefault("lost", time.monotonic())))
+    def inject(cluster: Cluster, timestamps: Timestamps) -> None:
+        def record() -> None:
+            timestamps.setdefault("response lost", time.monotonic())
 
-    return spoil
+        cluster.inject(Fault("MemberPromote", kind, on_response=record))
+
+    return inject
 
 
-def kill_the_leader(cluster: Cluster, moments: dict[str, float]) -> None:
-    """As the promote reaches it."""
+def kill_leader_on_promote(cluster: Cluster, timestamps: Timestamps) -> None:
     leader = cluster.leader()
     cluster.relays[leader.name].inject(Fault("MemberPromote", "pass", on_request=leader.kill))
 
 
 CASES = (
-    Case("floor, empty cluster", bare=True),
+    Case("baseline, empty cluster", baseline=True),
     Case("join, empty cluster"),
-    Case("join, promote answer lost", lose("lose")),
-    Case("join, UNAVAILABLE after promote", lose("unavailable")),
-    Case("join, leader killed at the promote", kill_the_leader),
-    Case("floor, index 200", keys=200, bare=True),
+    Case("join, promote response lost", lose_promote_response("lose")),
+    Case("join, UNAVAILABLE after promote", lose_promote_response("unavailable")),
+    Case("join, leader killed during promote", kill_leader_on_promote),
+    Case("baseline, index 200", keys=200, baseline=True),
     Case("join, index 200", keys=200),
-    Case("join, index 200, promote answer lost", lose("lose"), keys=200),
-    Case("join, starts after a minute", keys=200, late=60.0),
-    Case("floor, 100 MB", megabytes=100, bare=True),
+    Case("join, index 200, promote response lost", lose_promote_response("lose"), keys=200),
+    Case("join, member starts after a minute", keys=200, start_delay=60.0),
+    Case("baseline, 100 MB", megabytes=100, baseline=True),
     Case("join, 100 MB", megabytes=100),
-    Case("floor, 300,000 keys", keys=300_000, bare=True),
+    Case("baseline, 300,000 keys", keys=300_000, baseline=True),
     Case("join, 300,000 keys", keys=300_000),
 )
 
 
-async def measure(harness: Harness, case: Case) -> Run:
+async def measure(harness: Harness, case: Case) -> Measurement:
     cluster = harness.cluster()
     harness.write_clusters_file()
-    if case.megabytes and not holds_data(cluster):
+    if case.megabytes and not is_filled(cluster):
         await asyncio.to_thread(cluster.fill, case.megabytes)
     if case.keys:
         await asyncio.to_thread(put_keys, cluster, case.keys)
     new = cluster.new_member()
-    moments: dict[str, float] = {}
-    case.spoil(cluster, moments)
+    timestamps: Timestamps = {}
+    case.inject_fault(cluster, timestamps)
     observer = Observer(cluster, new)
     observer.start()
-    events = 0
-    if case.bare:
+    history_events = 0
+    if case.baseline:
         assert await asyncio.to_thread(naive_join, cluster, new) == "promoted"
     else:
-        events = await join(harness, cluster, new, moments, case.late)
-    await asyncio.to_thread(observer.join, 20)
-    run = Run(seconds(new, observer, moments), events=events)
-    run.count(cluster)
+        history_events = await run_join(harness, cluster, new, timestamps, case.start_delay)
+    await asyncio.to_thread(observer.wait, 20)
+    measurement = Measurement(compute_durations(new, observer, timestamps), history_events)
+    measurement.count_traffic(cluster)
     await asyncio.to_thread(harness.clean_up)
-    return run
+    return measurement
 
 
 def put_keys(cluster: Cluster, keys: int) -> None:
-    """So many small keys: 100 a transaction where they are many, else one a raft entry."""
+    """Write small keys: one per raft entry, or 100 per transaction if there are more than 1000."""
     cluster.single_use = True
     client = cluster.client(cluster.leader())
-    each = 100 if keys > 1000 else 1
-    for first in range(0, keys, each):
-        puts = [client.transactions.put(f"key/{number}", "value") for number in range(first, first + each)]
+    batch_size = 100 if keys > 1000 else 1
+    for first in range(0, keys, batch_size):
+        puts = [client.transactions.put(f"key/{number}", "value") for number in range(first, first + batch_size)]
         client.transaction([], puts, [])
     client.close()
 
 
-def holds_data(cluster: Cluster) -> bool:
+def is_filled(cluster: Cluster) -> bool:
+    """Return whether an earlier run has already filled this cluster with data."""
     client = cluster.client(cluster.members[0])
     try:
         return client.get("fill/0")[0] is not None
@@ -205,8 +224,10 @@ def holds_data(cluster: Cluster) -> bool:
         client.close()
 
 
-async def join(harness: Harness, cluster: Cluster, new: LocalMember, moments: dict[str, float], late: float) -> int:
-    """Runs the join on a new worker; its history's length."""
+async def run_join(
+    harness: Harness, cluster: Cluster, new: LocalMember, timestamps: Timestamps, start_delay: float
+) -> int:
+    """Run the join on a new worker, and return the number of events in its workflow history."""
     settings = Settings(TASK_QUEUE, harness.clusters_file, {"target_host": harness.server.address})
     worker = harness.start_extra_worker()
     try:
@@ -217,78 +238,69 @@ async def join(harness: Harness, cluster: Cluster, new: LocalMember, moments: di
         request = JoinRequest(cluster=cluster.name, name=new.name, peer_urls=(new.peer_url,))
         handle, _ = await start(harness.server.client, settings, request)
         member_env = await wait_for_member_env(handle)
-        await asyncio.sleep(late)
+        await asyncio.sleep(start_delay)
         new.start(member_env.env())
         outcome = await handle.result()
-        moments["known"] = time.monotonic()
+        timestamps["result"] = time.monotonic()
         assert outcome["outcome"] == "promoted", outcome
         return (await handle.describe()).history_length
     finally:
         await asyncio.to_thread(worker.stop)
 
 
-def seconds(new: LocalMember, observer: Observer, moments: dict[str, float]) -> dict[str, float]:
-    taken = {
-        "start → serving": observer.serving - new.started_at,
-        "serving → voter": observer.voter - observer.serving,
-        "start → voter": observer.voter - new.started_at,
+def compute_durations(new: LocalMember, observer: Observer, timestamps: Timestamps) -> dict[str, float]:
+    durations = {
+        "start → serving": observer.serving_at - new.started_at,
+        "serving → voter": observer.voter_at - observer.serving_at,
+        "start → voter": observer.voter_at - new.started_at,
     }
-    if "known" in moments:
-        taken["start → known"] = moments["known"] - new.started_at
-    if "lost" in moments:
-        taken["lost → known"] = moments["known"] - moments["lost"]
-    return taken
+    if "result" in timestamps:
+        durations["start → result"] = timestamps["result"] - new.started_at
+    if "response lost" in timestamps:
+        durations["response lost → result"] = timestamps["result"] - timestamps["response lost"]
+    return durations
 
 
-def spread(values: list[float], form: str = "{:.2f}") -> str:
+def summarize(values: list[float], template: str = "{:.2f}") -> str:
+    """Format the values as `median (min to max)`."""
     if not values:
         return "-"
-    median, least, most = (form.format(v) for v in (statistics.median(values), min(values), max(values)))
-    return median if least == most else f"{median} ({least} to {most})"
+    median, low, high = (template.format(v) for v in (statistics.median(values), min(values), max(values)))
+    return median if low == high else f"{median} ({low} to {high})"
 
 
-def row(case: Case, runs: list[Run]) -> str:
-    cells = [case.name, *(spread([r.seconds[c] for r in runs if c in r.seconds]) for c in COLUMNS)]
-    cells += [spread([r.calls[method] for r in runs], "{:.0f}") for method in CHANGES[:2]]
-    for value in ("others", "failed", "connections", "events"):
-        cells.append(spread([getattr(r, value) for r in runs], "{:.0f}"))
-    return "| " + " | ".join(cells) + " |"
+def format_row(case: Case, runs: list[Measurement]) -> str:
+    durations = (summarize([run.durations[c] for run in runs if c in run.durations]) for c in DURATION_COLUMNS)
+    counts = (summarize(list(column), "{:.0f}") for column in zip(*(run.counts for run in runs), strict=True))
+    return "| " + " | ".join((case.name, *durations, *counts)) + " |"
 
 
-def by_method(measured: dict[Case, list[Run]]) -> list[str]:
-    """A table of its own: how many calls of each method a run made."""
-    methods = sorted({method for runs in measured.values() for run in runs for method in run.calls})
+def format_request_table(results: dict[Case, list[Measurement]]) -> list[str]:
+    """Return the lines of a table with the number of requests per run, by method."""
+    methods = sorted({method for runs in results.values() for run in runs for method in run.requests})
     rows = [
-        [case.name, *(spread([run.calls[method] for run in runs], "{:.0f}") for method in methods)]
-        for case, runs in measured.items()
+        [case.name, *(summarize([run.requests[method] for run in runs], "{:.0f}") for method in methods)]
+        for case, runs in results.items()
     ]
     return ["| " + " | ".join(cells) + " |" for cells in (["", *methods], ["---"] * (len(methods) + 1), *rows)]
 
 
-async def bench() -> None:
+async def main() -> None:
     server = DevServer(Path(tempfile.mkdtemp(prefix="memberflow-bench-")))
     await server.start(quiet_runtime())
     harness = Harness(server.directory, find_etcd(cache_dir(), print_stderr), server)
     try:
-        cases = [case for case in CASES if any(word in case.name for word in ROWS)]
-        measured = {case: [await measure(harness, case) for _ in range(RUNS)] for case in cases}
+        cases = [case for case in CASES if any(substring in case.name for substring in ROW_FILTERS)]
+        results = {case: [await measure(harness, case) for _ in range(RUNS)] for case in cases}
     finally:
         harness.close()
         await server.stop()
-    heads = (
-        "",
-        *COLUMNS,
-        "adds",
-        "promotes",
-        "other RPCs",
-        "failed RPCs",
-        "connections",
-        "history events",
-    )
-    print(f"{RUNS} runs each, median (least to most), seconds; {os.cpu_count()} cores, {platform.machine()}\n")
-    print("| " + " | ".join(heads) + " |", "|" + "---|" * len(heads), sep="\n")
-    print(*(row(case, runs) for case, runs in measured.items()), "", *by_method(measured), sep="\n")
+    headings = ("", *DURATION_COLUMNS, *COUNT_COLUMNS)
+    machine = f"{os.cpu_count()} cores, {platform.machine()}"
+    print(f"Median (min to max) of {RUNS} runs, durations in seconds; {machine}\n")
+    print("| " + " | ".join(headings) + " |", "|" + "---|" * len(headings), sep="\n")
+    print(*(format_row(case, runs) for case, runs in results.items()), "", *format_request_table(results), sep="\n")
 
 
 if __name__ == "__main__":
-    asyncio.run(bench())
+    asyncio.run(main())

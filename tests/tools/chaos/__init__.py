@@ -1,1 +1,1 @@
-"""Random changes under random faults on a real cluster, held to the promises of docs/design.md: `make chaos`."""
+"""`make chaos`: runs random changes under random faults on a real cluster, and checks the documented guarantees."""

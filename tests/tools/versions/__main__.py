@@ -12,7 +12,7 @@ import sys
 
 from support.harness.core import Harness
 from support.harness.etcd_versions import MINORS, latest_binary
-from tools.laboratory import laboratory
+from tools.environment import standalone_harness
 from tools.versions.courses import COURSES, MIXES, TOO_OLD, Mix, build, refused_by_etcd, took
 
 HEADS = ("voters ← new members", *COURSES)
@@ -59,7 +59,7 @@ def main() -> int:
         return 0
     lines = [line(HEADS), line(("---",) * len(HEADS))]
     print(*lines, sep="\n", flush=True)
-    with laboratory("versions") as harness:
+    with standalone_harness("versions") as harness:
         for take, mixes in ((row_of, MIXES), (too_old_row, TOO_OLD)):
             for mix in mixes:
                 lines.append(line(take(harness, mix)))

@@ -1,4 +1,4 @@
-"""A laboratory of real parts for programs that are no tests."""
+"""Sets up the test harness for tools that run outside pytest."""
 
 from __future__ import annotations
 
@@ -16,22 +16,24 @@ from support.harness.dev_server import DevServer
 
 
 @contextmanager
-def laboratory(name: str, abort_timeout: float | None = None, env: dict[str, str] | None = None) -> Iterator[Harness]:
+def standalone_harness(
+    name: str, abort_timeout: float | None = None, env: dict[str, str] | None = None
+) -> Iterator[Harness]:
     """
-    Temporal and a worker, whose logs stay in the folder of the laboratory.
+    Yield a harness with its own Temporal dev server and worker. Their logs are kept in the harness directory.
 
-    `abort_timeout`: as in `Lab`. `env`: the worker's, beside the usual.
+    `abort_timeout` sets `Harness.abort_timeout`, and `env` holds extra environment variables for the worker.
     """
-    folder = Path(tempfile.mkdtemp(prefix=f"memberflow-{name}-"))
-    pauses = ("--dynamic-config-value", "frontend.WorkflowPauseEnabled=true")
-    server = DevServer(folder, persistent=True, extra_args=pauses)
+    directory = Path(tempfile.mkdtemp(prefix=f"memberflow-{name}-"))
+    enable_pause = ("--dynamic-config-value", "frontend.WorkflowPauseEnabled=true")
+    server = DevServer(directory, persistent=True, extra_args=enable_pause)
     loop = asyncio.new_event_loop()
     loop.run_until_complete(_start(server))
     harness = Harness(server.directory, find_etcd(cache_dir(), lambda text: print(text, file=sys.stderr)), server)
     harness.abort_timeout = abort_timeout
     harness.write_clusters_file()
     harness.worker = worker = harness.start_extra_worker(env)
-    eventually(lambda: "worker started" in worker.log_text(), "the worker")
+    eventually(lambda: "worker started" in worker.log_text(), "the worker to start")
     try:
         yield harness
     finally:
