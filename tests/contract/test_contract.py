@@ -1,4 +1,4 @@
-"""One suite for the port `Etcd`: the real client on real members, and the cluster in memory."""
+"""Contract tests for the `Etcd` interface, run against both the real client and the fake cluster."""
 
 from __future__ import annotations
 
@@ -11,8 +11,8 @@ from support.checks.etcd_errors import raises_etcd_error
 from support.harness.core import eventually
 
 
-def test_a_look_at_a_healthy_cluster(backend):
-    """Everybody is seen, and through everybody one can read."""
+def test_status_check_reports_every_member_of_healthy_cluster(backend):
+    """Every member reports its status and serves a linearizable read."""
     status = backend.etcd.check_status()
     ids = {m.id for m in status.members}
     assert len(ids) == 3
@@ -23,8 +23,7 @@ def test_a_look_at_a_healthy_cluster(backend):
     assert status.members == backend.etcd.members()
 
 
-def test_a_member_to_be_avoided_is_not_asked(backend):
-    """Its row is there, its own word is not."""
+def test_avoided_member_is_listed_but_not_queried(backend):
     avoided = next(m for m in backend.etcd.check_status().members if m.id != backend.etcd.check_status().leader)
     status = backend.etcd.check_status(avoid=[avoided.id])
     assert avoided.id in {m.id for m in status.members}
@@ -32,38 +31,37 @@ def test_a_member_to_be_avoided_is_not_asked(backend):
     assert avoided.id not in status.readers
 
 
-def test_healthy_members_reach_each_other(backend):
-    """Each says whom it dials and lists, and the leader has lost no snapshot."""
+def test_healthy_members_are_connected_to_each_other(backend):
+    """No peers are disconnected, the peer port lists all members, and no snapshot send has failed."""
     status = backend.etcd.check_status()
-    linked = backend.etcd.with_peer_connectivity(status)
-    assert (linked.disconnected, linked.without_metrics) == ((), ())
+    connectivity = backend.etcd.with_peer_connectivity(status)
+    assert (connectivity.disconnected, connectivity.without_metrics) == ((), ())
     first = status.members[0]
     assert backend.etcd.peer_member_ids(first.peer_urls) == {member.id for member in status.members}
     assert backend.etcd.failed_snapshot_sends(first.id) == 0
 
 
-def test_a_look_at_another_cluster_than_the_expected_one_fails(backend):
-    """It is no evidence of anything; with the right ID the same look succeeds."""
+def test_status_check_pinned_to_another_cluster_id_fails(backend):
     cluster_id = backend.etcd.check_status().cluster_id
-    with pytest.raises(WrongCluster, match=f"for cluster {cluster_id}, not for cluster abc"):
+    with pytest.raises(WrongCluster, match=f"to cluster {cluster_id}, not to cluster abc"):
         backend.etcd.pinned_to("abc").check_status()
     assert backend.etcd.pinned_to(cluster_id).check_status().cluster_id == cluster_id
 
 
-def test_a_leader_to_be_avoided_still_commits_and_hands_over(backend):
-    """It is not looked at; what must be sent to it still gets there."""
+def test_avoided_leader_still_commits_and_transfers_leadership(backend):
+    """The status check skips an avoided leader, but requests that need the leader still reach it."""
     before = backend.etcd.check_status()
     status = backend.etcd.check_status(avoid=[before.leader, *before.endpoints_of(before.leader)])
     assert status.leader == before.leader
     assert status.leader not in status.statuses
     backend.etcd.commit()
-    heir = next(m for m in status.voters if m.id != status.leader)
-    backend.etcd.move_leader(heir.id, DEADLINE)
-    eventually(lambda: backend.etcd.check_status().leader == heir.id, "the heir to lead")
+    transferee = next(m for m in status.voters if m.id != status.leader)
+    backend.etcd.move_leader(transferee.id, DEADLINE)
+    eventually(lambda: backend.etcd.check_status().leader == transferee.id, "the transferee to become leader")
 
 
-def test_an_added_learner_is_in_the_list_and_has_not_started(backend):
-    """Without a name, without a client URL, without a word of its own."""
+def test_added_learner_is_listed_as_not_started(backend):
+    """It has no name, no client URL and no status."""
     member = add(backend)
     status = backend.etcd.check_status()
     assert member == status.member(member.id)
@@ -73,90 +71,87 @@ def test_an_added_learner_is_in_the_list_and_has_not_started(backend):
     assert status.progress[member.id].match == 0
 
 
-def test_an_add_of_the_same_peer_url_is_refused(backend):
-    """Whoever has it; within the same second etcd makes the same ID of it, and refuses that."""
+def test_add_with_duplicate_peer_url_is_rejected(backend):
+    """Within the same second, etcd derives the same member ID from the URL and reports MemberExist instead."""
     member = add(backend)
     with raises_etcd_error(Kind.PeerURLExist, Kind.MemberExist):
         backend.etcd.add_learner(member.peer_urls, DEADLINE)
 
 
-def test_one_learner_at_a_time(backend):
-    """etcd's default for --max-learners."""
+def test_second_learner_is_rejected(backend):
+    """The default for --max-learners is 1."""
     add(backend)
     with raises_etcd_error(Kind.TooManyLearners):
         backend.etcd.add_learner(("http://127.0.0.1:7",), DEADLINE)
 
 
-def test_a_learner_that_never_started_is_not_promoted(backend):
-    """By etcd itself: its log is not in sync."""
+def test_promote_of_unstarted_learner_is_rejected(backend):
     member = add(backend)
     with raises_etcd_error(Kind.LearnerNotReady):
         backend.etcd.promote(member.id, DEADLINE)
 
 
-def test_a_synced_learner_becomes_a_voter_once(backend):
-    """And a voter can't be promoted."""
+def test_synced_learner_can_be_promoted_only_once(backend):
     member = add_started(backend)
     backend.etcd.promote(member.id, DEADLINE)
 
-    def all_agree():
+    def is_voter_everywhere():
         status = backend.etcd.check_status()
-        own = status.statuses.get(member.id)
-        return own and not own.is_learner and not status.member(member.id).is_learner and member.id in status.readers
+        member_status = status.statuses.get(member.id)
+        is_listed_as_voter = not status.member(member.id).is_learner
+        return member_status and not member_status.is_learner and is_listed_as_voter and member.id in status.readers
 
-    eventually(all_agree, "everybody to say voter")
+    eventually(is_voter_everywhere, "all members to report the learner as a voter")
     with raises_etcd_error(Kind.MemberNotLearner):
         backend.etcd.promote(member.id, DEADLINE)
 
 
-def test_unknown_members(backend):
-    """Neither promoted nor removed."""
+def test_promote_and_remove_of_unknown_member_are_rejected(backend):
     with raises_etcd_error(Kind.MemberNotFound):
         backend.etcd.promote("abc", DEADLINE)
     with raises_etcd_error(Kind.MemberNotFound):
         backend.etcd.remove("abc", DEADLINE)
 
 
-def test_a_removed_member_is_gone_for_good(backend):
-    """Its ID never comes back, not even for the same peer URL."""
+def test_removed_member_id_is_never_reused(backend):
+    """This holds even for a new member with the same peer URL."""
     member = add(backend)
     backend.etcd.remove(member.id, DEADLINE)
     assert member.id not in {m.id for m in backend.etcd.members()}
     with raises_etcd_error(Kind.MemberNotFound):
         backend.etcd.remove(member.id, DEADLINE)
-    again = eventually(lambda: _added_again(backend, member.peer_urls), "the slot to be free")
-    assert again.id != member.id
+    readded = eventually(lambda: _try_add_learner(backend, member.peer_urls), "the peer URL to be accepted again")
+    assert readded.id != member.id
 
 
-def _added_again(backend, peer_urls):
+def _try_add_learner(backend, peer_urls):
     try:
         return backend.etcd.add_learner(peer_urls, DEADLINE)
     except EtcdError as error:
-        # The same URL within the same second makes the same ID, and that one is removed.
+        # Within the same second, the same URL yields the same ID, which is marked as removed.
         if error.kind in (Kind.MemberExist, Kind.MemberNotFound, Kind.Unhealthy):
             return None
         raise
 
 
-def test_hosts_have_ip_addresses(backend):
-    """Also an IP address. In the real client, a name that nobody knows has none."""
-    found = backend.etcd.resolve(["localhost", "127.0.0.1"])
-    assert found["127.0.0.1"] == {"127.0.0.1"}
-    assert "127.0.0.1" in found["localhost"]
+def test_resolve_returns_ip_addresses_for_names_and_literals(backend):
+    addresses = backend.etcd.resolve(["localhost", "127.0.0.1"])
+    assert addresses["127.0.0.1"] == {"127.0.0.1"}
+    assert "127.0.0.1" in addresses["localhost"]
 
 
-def test_a_learners_peer_port_names_its_cluster(backend):
-    """Without any credential. Without TLS it has no certificate."""
+def test_learner_peer_port_reports_cluster_id(backend):
+    """This needs no credentials. Without TLS, there is no certificate issuer to report."""
     member = add_started(backend)
     assert backend.etcd.peer_cluster_id(member.peer_urls) == backend.etcd.check_status().cluster_id
     assert backend.etcd.peer_issuer(member.peer_urls) == ""
 
 
-@pytest.mark.parametrize("end", ["kill", "freeze"])
-def test_a_member_that_does_not_live_is_silent_on_both_ports(backend, end):
-    """And its log stays where it was, however many entries come."""
+@pytest.mark.parametrize("fault", ["kill", "freeze"])
+def test_dead_or_frozen_member_is_unresponsive_on_both_ports(backend, fault):
+    """Its match index also stops advancing when new entries are committed."""
     member = add_started(backend)
-    getattr(backend, end)(member.id)
+    getattr(backend, fault)(member.id)
     status = backend.etcd.check_status()
     assert member.id in status.unresponsive
     with raises_etcd_error(Kind.Unreachable):
@@ -165,16 +160,20 @@ def test_a_member_that_does_not_live_is_silent_on_both_ports(backend, end):
     assert backend.etcd.check_status().progress[member.id].match == status.progress[member.id].match
 
 
-def test_a_commit_is_one_more_raft_entry(backend):
-    """What was proposed before it is decided by then."""
+def test_commit_appends_raft_entry(backend):
+    """Everything that was proposed earlier has been decided once this entry commits."""
     before = backend.etcd.check_status()
     backend.etcd.commit()
     after = backend.etcd.check_status()
     assert after.statuses[after.leader].raft_index > before.statuses[before.leader].raft_index
 
 
-def test_a_voter_that_only_the_leader_reaches_lives(backend):
-    """Hidden from this worker it acknowledges entries. Frozen it does not, although raft still replicates to it."""
+def test_voter_reachable_only_from_leader_is_up_via_leader(backend):
+    """
+    A voter hidden from the worker still acknowledges entries.
+
+    A frozen voter does not, although Raft keeps replicating to it.
+    """
     leader = backend.etcd.check_status().leader
     hidden = next(m.id for m in backend.etcd.check_status().voters if m.id != leader)
     backend.hide(hidden)
@@ -185,34 +184,38 @@ def test_a_voter_that_only_the_leader_reaches_lives(backend):
     assert (status.up_via_leader, status.unknown_voters, [m.id for m in status.down_voters]) == ((), (), [hidden])
 
 
-def test_no_add_while_one_of_three_is_down(backend):
-    """Not even of a learner."""
+def test_add_is_rejected_while_one_of_three_voters_is_down(backend):
+    """etcd applies its health check to learners too."""
     status = backend.etcd.check_status()
     down = next(m.id for m in status.voters if m.id != status.leader)
     backend.kill(down)
-    eventually(lambda: down in backend.etcd.check_status().silent, "its silence")
+    eventually(lambda: down in backend.etcd.check_status().unresponsive, "the killed voter to become unresponsive")
     with raises_etcd_error(Kind.Unhealthy):
-        eventually(lambda: _refused_add(backend), "etcd to notice that a member is down")
+        eventually(lambda: _add_and_remove_learner(backend), "etcd to notice that a member is down")
 
 
-def _refused_add(backend):
-    """Removes what was added too early: etcd notices a dead member by its connection, a moment later."""
+def _add_and_remove_learner(backend):
+    """
+    Add a learner and remove it again.
+
+    etcd detects a dead member only after a short delay, so the first adds may succeed.
+    """
     member = add(backend)
     backend.etcd.remove(member.id, DEADLINE)
 
 
 @pytest.mark.voters(1)
-def test_a_dead_learner_can_be_promoted_by_etcd(backend):
-    """The server compares logs and never asks whether the member lives: this is why memberflow asks it."""
+def test_etcd_promotes_dead_learner(backend):
+    """etcd only compares log indexes and never checks that the learner is running, so memberflow must check it."""
     member = add_started(backend)
     backend.kill(member.id)
     backend.etcd.promote(member.id, DEADLINE)
     with pytest.raises(ClusterUnreachable):
-        eventually(backend.etcd.members, "the loss of quorum")
+        eventually(backend.etcd.members, "the cluster to lose quorum")
 
 
-def test_without_quorum_nothing_can_be_read_and_a_change_hangs(backend):
-    """And what was proposed may be applied when quorum returns."""
+def test_reads_fail_and_mutations_hang_without_quorum(backend):
+    """A request that was already proposed may still be applied when quorum returns."""
     member = add_started(backend)
     status = backend.etcd.check_status()
     followers = [m.id for m in status.voters if m.id != status.leader]
@@ -224,11 +227,11 @@ def test_without_quorum_nothing_can_be_read_and_a_change_hangs(backend):
         backend.etcd.check_status()
     for follower in followers:
         backend.revive(follower)
-    after = eventually(lambda: _looked(backend), "quorum")
+    after = eventually(lambda: _try_check_status(backend), "the cluster to regain quorum")
     assert {m.id for m in status.members} == {m.id for m in after.members}
 
 
-def _looked(backend):
+def _try_check_status(backend):
     try:
         return backend.etcd.check_status()
     except ClusterUnreachable:

@@ -1,4 +1,4 @@
-"""The same suite for what a removal needs of the port `Etcd`: leadership moves, members go, data is saved."""
+"""Contract tests for the parts of the `Etcd` interface that removals use, run against both backends."""
 
 from __future__ import annotations
 
@@ -17,32 +17,36 @@ from support.harness.core import eventually
 
 
 def follower(backend):
-    """A voter that doesn't lead."""
+    """Return a voter that is not the leader."""
     status = backend.etcd.check_status()
     return next(m for m in status.voters if m.id != status.leader)
 
 
 def dead_follower(backend):
-    """One that the leader knows to be gone: until then it takes changes that it would refuse."""
+    """
+    Kill a follower and return it once the leader has noticed.
+
+    Until then, the leader accepts requests that it would otherwise reject.
+    """
     member = follower(backend)
     backend.kill(member.id)
-    eventually(lambda: _refuses_adds(backend), "etcd to notice that a member is down")
+    eventually(lambda: _rejects_adds(backend), "etcd to notice that a member is down")
     return member
 
 
-def _refuses_adds(backend):
+def _rejects_adds(backend):
     try:
         backend.etcd.check_status()
         backend.etcd.remove(add(backend).id, DEADLINE)
     except EtcdError as error:
-        if error.kind in (Kind.Unhealthy, Kind.MemberExist):  # within a second, the same URL makes the same ID
+        if error.kind in (Kind.Unhealthy, Kind.MemberExist):  # within a second, the same URL yields the same ID
             return error.kind is Kind.Unhealthy
         raise
     return False
 
 
-def agreed(backend):
-    """A look in which everybody follows one leader; None while they don't."""
+def status_if_stable(backend):
+    """Return the cluster status if all voters follow one leader, or None otherwise."""
     try:
         status = backend.etcd.check_status()
     except ClusterUnreachable:
@@ -50,48 +54,52 @@ def agreed(backend):
     return status if status.leader and len(status.live_voters) == len(status.voters) else None
 
 
-# ---- a receiver that freezes ----
+# ---- Frozen recipients ----
 
 
-def test_a_frozen_receiver_keeps_its_call(backend):
-    """Neither its caller's time-out nor an entry that commits at the next leader ends the call: its thaw does."""
-    receiver, target = backend.etcd.check_status().leader, follower(backend)
+def test_frozen_recipient_keeps_request_pending(backend):
+    """
+    Neither the caller's timeout nor an entry committed by the next leader resolves the request.
+
+    Only thawing the recipient does.
+    """
+    recipient, target = backend.etcd.check_status().leader, follower(backend)
     backend.ignore_cancellation("MemberRemove")
-    backend.freeze(receiver)
+    backend.freeze(recipient)
     with raises_etcd_error(Kind.DeadlineExceeded):
         backend.etcd.remove(target.id, 2.0)
-    eventually(lambda: leads_now(backend) not in ("", receiver), "another leader")
+    eventually(lambda: current_leader(backend) not in ("", recipient), "another leader to be elected")
     backend.etcd.commit()
     assert target.id in {m.id for m in backend.etcd.members()}
-    backend.thaw(receiver)
-    # The call comes now, or is refused. Heard for a while, the receiver has it no more.
+    backend.thaw(recipient)
+    # The request is now applied or rejected. After the drain period, the recipient no longer holds it.
     since = time.monotonic()
-    eventually(lambda: heard_since(backend, receiver, since), "the receiver to be heard")
+    eventually(lambda: has_drained(backend, recipient, since), "the recipient to drain")
     backend.etcd.commit()
-    came = target.id not in {m.id for m in backend.etcd.members()}
+    was_applied = target.id not in {m.id for m in backend.etcd.members()}
     backend.etcd.check_status()
-    with raises_etcd_error(Kind.MemberNotFound) if came else nullcontext():
+    with raises_etcd_error(Kind.MemberNotFound) if was_applied else nullcontext():
         backend.etcd.remove(target.id, DEADLINE)
-    eventually(lambda: leads_now(backend) not in ("", target.id), "a leader that stays")  # the target may have led
+    eventually(lambda: current_leader(backend) not in ("", target.id), "a leader other than the removed member")
     assert target.id not in {m.id for m in backend.etcd.members()}
 
 
-def leads_now(backend):
-    """The leader's ID, empty while there is none."""
+def current_leader(backend):
+    """Return the leader's ID, or an empty string if there is none."""
     try:
         return backend.etcd.check_status().leader
     except ClusterUnreachable:
         return ""
 
 
-def heard_since(backend, member_id, since):
-    """Whether the member has answered and followed the leader for as long as a call needs to be settled."""
-    status = agreed_by(backend, member_id)
+def has_drained(backend, member_id, since):
+    """Return whether the member is responsive and the drain period has passed since `since`."""
+    status = status_if_responsive(backend, member_id)
     return status is not None and time.monotonic() - since >= DRAIN_PERIOD
 
 
-def agreed_by(backend, member_id):
-    """A look in which this member follows a leader, or None."""
+def status_if_responsive(backend, member_id):
+    """Return the cluster status if this member responds and follows a leader, or None otherwise."""
     try:
         status = backend.etcd.check_status()
     except ClusterUnreachable:
@@ -99,32 +107,33 @@ def agreed_by(backend, member_id):
     return status if is_responsive(member_id, status) else None
 
 
-# ---- leadership ----
+# ---- Leadership ----
 
 
-def led_anew(backend, before):
+def wait_for_new_term(backend, before):
     """
-    A look that shows a leader of a later term.
+    Wait for a status that shows a leader in a later term.
 
-    `Status` names a new leader at once, and its term when the member has applied an entry of it (setTerm in
-    server/etcdserver/server.go).
+    `Status` reports a new leader immediately, but its term only once the member has applied an entry of that term
+    (setTerm in server/etcdserver/server.go).
     """
     return eventually(
-        lambda: (seen := agreed(backend)) and seen.term > before.term and seen, "a leader of a later term"
+        lambda: (current := status_if_stable(backend)) and current.term > before.term and current,
+        "a leader in a later term",
     )
 
 
-def test_leadership_moves_to_a_voter(backend):
-    """To the one that was named, in a later term; the members stay."""
-    before, heir = backend.etcd.check_status(), follower(backend)
-    backend.etcd.move_leader(heir.id, DEADLINE)
-    after = led_anew(backend, before)
-    assert after.leader == heir.id
+def test_move_leader_transfers_to_given_voter(backend):
+    """The term increases, and the member list is unchanged."""
+    before, transferee = backend.etcd.check_status(), follower(backend)
+    backend.etcd.move_leader(transferee.id, DEADLINE)
+    after = wait_for_new_term(backend, before)
+    assert after.leader == transferee.id
     assert before.members == after.members
 
 
-def test_leadership_never_moves_to_a_learner(backend):
-    """However well it has caught up."""
+def test_move_leader_to_learner_is_rejected(backend):
+    """It does not matter that the learner has caught up."""
     member = add_started(backend)
     leader = backend.etcd.check_status().leader
     with raises_etcd_error(Kind.BadLeaderTransferee):
@@ -132,43 +141,41 @@ def test_leadership_never_moves_to_a_learner(backend):
     assert leader == backend.etcd.check_status().leader
 
 
-def test_leadership_never_moves_to_nobody(backend):
-    """An ID that no member has."""
+def test_move_leader_to_unknown_member_is_rejected(backend):
     leader = backend.etcd.check_status().leader
     with raises_etcd_error(Kind.BadLeaderTransferee):
         backend.etcd.move_leader("abc", DEADLINE)
     assert leader == backend.etcd.check_status().leader
 
 
-def test_leadership_that_is_there_already_stays(backend):
-    """Moving it to its holder is no error, and no election."""
+def test_move_leader_to_current_leader_is_noop(backend):
     before = backend.etcd.check_status()
     backend.etcd.move_leader(before.leader, DEADLINE)
     after = backend.etcd.check_status()
     assert (before.leader, before.term) == (after.leader, after.term)
 
 
-def test_leadership_that_a_dead_voter_should_take(backend):
-    """Nobody can tell at once: a time-out, and somebody leads afterwards."""
+def test_move_leader_to_dead_voter_fails(backend):
+    """etcd cannot detect this immediately, so the request times out. The cluster has a live leader afterward."""
     dead = dead_follower(backend)
     with raises_etcd_error():
         backend.etcd.move_leader(dead.id, 1.0)
-    status = eventually(lambda: (seen := _looked(backend)) and seen.leader and seen, "a leader")
+    status = eventually(lambda: (current := _try_check_status(backend)) and current.leader and current, "a leader")
     assert status.leader != dead.id
 
 
-def _looked(backend):
+def _try_check_status(backend):
     try:
         return backend.etcd.check_status()
     except ClusterUnreachable:
         return None
 
 
-# ---- removals ----
+# ---- Removals ----
 
 
-def test_an_alarm_outlives_its_member(backend):
-    """No write goes through until somebody lifts it. Lifted twice is no error."""
+def test_alarm_outlives_removed_member(backend):
+    """The alarm blocks writes until it is disarmed. Disarming is idempotent."""
     member = add_started(backend)
     backend.fill(member.id)
     backend.etcd.remove(member.id, DEADLINE)
@@ -179,34 +186,32 @@ def test_an_alarm_outlives_its_member(backend):
         assert backend.etcd.check_status().alarms == ()
 
 
-def test_a_voter_leaves(backend):
-    """The others agree, and lead on."""
+def test_remove_follower(backend):
     member = follower(backend)
     backend.etcd.remove(member.id, DEADLINE)
     assert member.id not in {m.id for m in backend.etcd.members()}
-    status = eventually(lambda: agreed(backend), "agreement")
+    status = eventually(lambda: status_if_stable(backend), "the remaining voters to agree on a leader")
     assert len(status.voters) == 2
     assert status.list_conflicts == ()
     with raises_etcd_error(Kind.MemberNotFound):
         backend.etcd.remove(member.id, DEADLINE)
 
 
-def test_the_leader_leaves(backend):
-    """It may take the answer with it; another one leads then."""
+def test_remove_leader(backend):
+    """The response may be lost as the leader shuts down. Another voter is elected."""
     status = backend.etcd.check_status()
     try:
         backend.etcd.remove(status.leader, DEADLINE)
     except EtcdError as error:
         if error.applied != "maybe":
             raise
-    after = led_anew(backend, status)
+    after = wait_for_new_term(backend, status)
     assert status.leader not in {m.id for m in after.members}
     assert {m.id for m in status.members} - {status.leader} == {m.id for m in after.voters}
     assert after.leader in {m.id for m in after.voters}
 
 
-def test_a_healthy_voter_beside_a_dead_one_must_stay(backend):
-    """Neither a follower nor the leader may go then; the dead one may."""
+def test_only_dead_voter_can_be_removed_from_degraded_cluster(backend):
     dead = dead_follower(backend)
     status = backend.etcd.check_status()
     for member in status.voters:
@@ -218,8 +223,8 @@ def test_a_healthy_voter_beside_a_dead_one_must_stay(backend):
     assert {m.id for m in status.members} - {dead.id} == {m.id for m in backend.etcd.members()}
 
 
-def test_a_learner_may_go_beside_a_dead_voter(backend):
-    """It never counted."""
+def test_learner_can_be_removed_while_voter_is_down(backend):
+    """A learner does not count toward quorum."""
     member = add_started(backend)
     backend.kill(follower(backend).id)
     backend.etcd.remove(member.id, DEADLINE)
@@ -227,16 +232,15 @@ def test_a_learner_may_go_beside_a_dead_voter(backend):
 
 
 @pytest.mark.voters(2)
-def test_two_voters_become_one(backend):
-    """While both live."""
+def test_healthy_two_voter_cluster_can_shrink_to_one(backend):
     member = follower(backend)
     backend.etcd.remove(member.id, DEADLINE)
     assert [m.id for m in backend.etcd.members()] == [backend.etcd.check_status().leader]
 
 
 @pytest.mark.voters(1)
-def test_the_last_voter_must_stay(backend):
-    """Nor is a learner another voter."""
+def test_last_voter_cannot_be_removed(backend):
+    """Adding a learner does not change this."""
     [member] = backend.etcd.check_status().voters
     with raises_etcd_error(Kind.MemberNotEnoughStarted):
         backend.etcd.remove(member.id, DEADLINE)

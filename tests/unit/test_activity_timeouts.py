@@ -1,4 +1,4 @@
-"""The time-outs of activities."""
+"""Tests for activity timeouts."""
 
 from __future__ import annotations
 
@@ -8,18 +8,18 @@ import pytest
 
 from workflows import activity_options
 
-WAITS_FOR_A_WORKER = ("LOOK", "WAIT", "WATCH", "ASK", "ACT")
+CHANGE_ACTIVITY_OPTIONS = ("STATUS_CHECK", "WAIT", "WAIT_FOR_WORKFLOW", "CONFIG_READ", "MUTATION")
 
 
-@pytest.mark.parametrize("name", WAITS_FOR_A_WORKER)
-def test_a_change_waits_for_a_worker(name):
-    """However long one is missing: these limits begin when a worker takes the activity."""
+@pytest.mark.parametrize("name", CHANGE_ACTIVITY_OPTIONS)
+def test_activity_waits_indefinitely_for_worker(name):
+    """Timeouts start only when a worker picks up the activity."""
     config = getattr(activity_options, name)
     assert not {"schedule_to_start_timeout", "schedule_to_close_timeout"} & config.keys()
     assert config["start_to_close_timeout"]
 
 
-@pytest.mark.parametrize("name", ["LOOK", "WAIT", "ASK", "ACT"])
-def test_a_dead_worker_is_noticed_soon(name):
-    """The runbook says that its changes go on within some ten seconds."""
+@pytest.mark.parametrize("name", ["STATUS_CHECK", "WAIT", "CONFIG_READ", "MUTATION"])
+def test_worker_crash_is_detected_within_ten_seconds(name):
+    """The runbook states that a crashed worker's changes resume within about ten seconds."""
     assert getattr(activity_options, name)["heartbeat_timeout"] <= timedelta(seconds=10)

@@ -1,4 +1,4 @@
-"""Files that are written in one step, and what is left alone."""
+"""Tests for atomic file writes."""
 
 from __future__ import annotations
 
@@ -10,11 +10,11 @@ import pytest
 from memberflow.local.files import write_atomically
 
 
-def test_a_pipe_or_a_device_stays_one(tmp_path):
-    """As root, a file in the place of /dev/null would break the whole machine."""
+def test_pipe_or_device_is_never_replaced(tmp_path):
+    """As root, replacing /dev/null with a regular file would break the whole machine."""
     pipe = tmp_path / "null"
     os.mkfifo(pipe)
-    with pytest.raises(FileExistsError, match="no regular file"):
+    with pytest.raises(FileExistsError, match="not a regular file"):
         write_atomically(pipe, b"values", 0o644)
     assert stat.S_ISFIFO(pipe.stat().st_mode)
     assert list(tmp_path.iterdir()) == [pipe]

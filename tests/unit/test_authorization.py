@@ -1,4 +1,4 @@
-"""Whom an activity obeys: its own name, the change that runs it and the worker's file, and no payload against them."""
+"""A mutation trusts its activity type, its workflow and the worker's clusters file, and never its payload."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from support.fake_etcd.activity_environment import activity_environment
 from support.fake_etcd.cluster import CLUSTER_ID, FakeCluster
 from support.fake_etcd.etcd import FakeEtcd
 
-FACTS = StepContext("prod", CLUSTER_ID, "etcd-4", Policy(), ("http://etcd-4:2380",), "a1")
+CONTEXT = StepContext("prod", CLUSTER_ID, "etcd-4", Policy(), ("http://etcd-4:2380",), "a1")
 MEMBER_ENV = {
     "ETCD_NAME": "etcd-4",
     "ETCD_INITIAL_CLUSTER": "etcd-1=http://etcd-1:2380,etcd-4=http://etcd-4:2380",
@@ -27,8 +27,8 @@ MEMBER_ENV = {
 }
 
 
-class File:
-    """A clusters file with one cluster in memory."""
+class StubClustersFile:
+    """An in-memory clusters file with one cluster."""
 
     def __init__(self, policy: Policy | None = None, allow: Allow | None = None):
         self.etcd = FakeEtcd(FakeCluster(3))
@@ -44,60 +44,63 @@ class File:
         return self.etcd
 
 
-class Server:
-    """Temporal, of which the run is asked whose it was at first."""
+class StubTemporal:
+    """A Temporal client that returns the same original run ID for every request."""
 
     client = None
 
     def __init__(self, original: str = "another-run"):
         self._original = original
 
-    def call(self, question):
-        question.close()
+    def call(self, coroutine):
+        coroutine.close()
         return self._original
 
 
-def asked(environment: ActivityEnvironment, do, *args, file: File | None = None, server: Server | None = None):
-    """The answer of Trust's method, asked from within an activity."""
-    trust = Authorizer(file or File(), server or Server())
-    return environment.run(lambda: getattr(trust, do)(*args))
+def authorize(environment: ActivityEnvironment, step_input: StepInput, file: StubClustersFile | None = None):
+    """Call `Authorizer.authorize_mutation` from within an activity."""
+    authorizer = Authorizer(file or StubClustersFile(), StubTemporal())
+    return environment.run(authorizer.authorize_mutation, step_input)
 
 
-def refusal(*args, **more) -> MemberflowError:
+def refusal(*args, **kwargs) -> MemberflowError:
     with pytest.raises((UntrustedCaller, NotAllowed)) as caught:
-        asked(*args, **more)
+        authorize(*args, **kwargs)
     return caught.value
 
 
-def order(environment: ActivityEnvironment, step: str = "add", **context) -> StepInput:
-    return StepInput(step, replace(FACTS, **context))
+def make_input(step: str = "add", **context) -> StepInput:
+    return StepInput(step, replace(CONTEXT, **context))
 
 
 @pytest.mark.parametrize("activity", STEPS)
 @pytest.mark.parametrize("step", ["add", "promote", "rollback", "move", "remove", "gone"])
-def test_the_step_of_an_act_is_its_own(activity, step):
-    """An order that says `add` to a removal would have it judged as an add, which a removal always passes."""
+def test_step_is_taken_from_activity_type(activity, step):
+    """Otherwise, a removal whose input claims to be an add would be evaluated as an add, and always pass."""
     environment = activity_environment(activity, "replace")
-    assert asked(environment, "act", order(environment, step)).step == activity
+    assert authorize(environment, make_input(step)).step == activity
 
 
-def test_the_policy_is_the_workers_own():
-    """Whatever the order says: its caller may have made it up."""
-    own, told = Policy(min_voters=3), Policy(min_voters=1)
+def test_policy_is_taken_from_worker():
+    """The caller may have forged the policy in the input."""
+    worker_policy, forged = Policy(min_voters=3), Policy(min_voters=1)
     environment = activity_environment("remove_member", "remove")
-    assert asked(environment, "act", order(environment, policy=told), file=File(own)).context.policy == own
+    assert (
+        authorize(environment, make_input(policy=forged), file=StubClustersFile(worker_policy)).context.policy
+        == worker_policy
+    )
 
 
-def test_only_a_replace_has_another_half():
-    """A removal that says that a voter comes, or has come, in its place would be judged by that."""
-    told = {"returning": True, "successor": "a1"}
-    remove, replacing = (
+def test_replacement_fields_ignored_outside_replace():
+    """Otherwise, a removal could pass its checks by claiming that a new voter takes the member's place."""
+    fields = {"is_replacement_pending": True, "successor": "a1"}
+    removal, replacement = (
         activity_environment("remove_member", "remove"),
         activity_environment("remove_member", "replace"),
     )
-    context = asked(remove, "act", order(remove, **told)).context
-    assert (context.is_replacement_pending, context.successor) == (False, "")
-    context = asked(replacing, "act", order(replacing, **told)).context
+    context = authorize(removal, make_input(**fields)).context
+    assert (context.is_replacement_pending, context.successor) == (False, None)
+    context = authorize(replacement, make_input(**fields)).context
     assert (context.is_replacement_pending, context.successor) == (True, "a1")
 
 
@@ -111,13 +114,13 @@ def test_only_a_replace_has_another_half():
         ("move_leader", "remove", {}, Allow(operations=())),
     ],
 )
-def test_what_the_file_does_not_allow_is_not_done(activity, operation, context, allow):
-    """Whatever was allowed when the change began; what it added may still be taken back."""
+def test_mutation_refused_once_no_longer_allowed(activity, operation, context, allow):
+    """The current clusters file applies, not the one from the start of the change. A rollback is always allowed."""
     environment = activity_environment(activity, operation)
-    refused = refusal(environment, "act", order(environment, **context), file=File(allow=allow))
-    assert refused.code == "NotAllowed"
+    error = refusal(environment, make_input(**context), file=StubClustersFile(allow=allow))
+    assert error.name == "NotAllowed"
     environment = activity_environment("remove_learner", operation)
-    assert asked(environment, "act", order(environment, **context), file=File(allow=allow))
+    assert authorize(environment, make_input(**context), file=StubClustersFile(allow=allow))
 
 
 @pytest.mark.parametrize(
@@ -133,14 +136,14 @@ def test_what_the_file_does_not_allow_is_not_done(activity, operation, context, 
         {"member_id": "A1"},
     ],
 )
-def test_names_in_an_order_are_checked_as_in_a_request(context):
-    """They go to etcd, to a log and to a handover all the same."""
+def test_input_is_validated_like_a_request(context):
+    """These values end up in etcd, in the logs and in the member env."""
     environment = activity_environment("add_learner", "join")
-    assert refusal(environment, "act", order(environment, **context)).name == "UntrustedCaller"
+    assert refusal(environment, make_input(**context)).name == "UntrustedCaller"
 
 
-def test_an_act_sends_a_url_in_its_one_spelling():
-    """The judgements compare text, and etcd is sent the text that was judged."""
+def test_peer_urls_are_normalized():
+    """The rules compare URLs as text, so etcd must receive exactly the text that was evaluated."""
     environment = activity_environment("add_learner", "join")
-    odd = order(environment, peer_urls=("HTTP://ETCD-4:02380/",))
-    assert asked(environment, "act", odd).context.peer_urls == ("http://etcd-4:2380",)
+    unnormalized = make_input(peer_urls=("HTTP://ETCD-4:02380/",))
+    assert authorize(environment, unnormalized).context.peer_urls == ("http://etcd-4:2380",)

@@ -1,4 +1,4 @@
-"""Certificate, key and password files: what they are, when they expire, and why a member would refuse them."""
+"""Tests for the inspection of certificate, key and password files."""
 
 from __future__ import annotations
 
@@ -12,31 +12,33 @@ from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.serialization import Encoding
 
 from memberflow.etcd.certificates import access_warnings, inspect_files
+from memberflow.membership.codes import Code
 from memberflow.membership.etcd import ConnectionConfig
+from memberflow.membership.reason import Reason
 
 NOW = datetime(2030, 6, 1, tzinfo=UTC)
 
 
-class Files:
-    """A folder with a CA, a client certificate from it, its key, and a password."""
+class CredentialFiles:
+    """A directory with a CA, a client certificate issued by it, the certificate's key and a password."""
 
-    def __init__(self, folder):
-        self.directory = folder
+    def __init__(self, directory):
+        self.directory = directory
         self.authority = trustme.CA(organization_name="etcd")
-        self.authority.cert_pem.write_to_path(folder / "ca.crt")
+        self.authority.cert_pem.write_to_path(directory / "ca.crt")
         self.issue(NOW + timedelta(days=100))
         self.write("password", b"hunter2")
         self.access = ConnectionConfig(
             ("https://10.0.0.1:2379",),
-            ca=folder / "ca.crt",
-            cert=folder / "client.crt",
-            key=folder / "client.key",
+            ca=directory / "ca.crt",
+            cert=directory / "client.crt",
+            key=directory / "client.key",
             username="memberflow",
-            password_file=folder / "password",
+            password_file=directory / "password",
         )
 
     def issue(self, until, since=NOW - timedelta(days=1), authority=None):
-        """Puts a client certificate and its key in place."""
+        """Write a client certificate and its key."""
         authority = authority or self.authority
         issued = authority.issue_cert("client", common_name="memberflow", not_before=since, not_after=until)
         issued.cert_chain_pems[0].write_to_path(self.directory / "client.crt")
@@ -53,12 +55,11 @@ class Files:
 
 @pytest.fixture
 def files(tmp_path):
-    """Nothing is wrong with them at NOW."""
-    return Files(tmp_path)
+    """Return credential files that are valid at NOW."""
+    return CredentialFiles(tmp_path)
 
 
-def test_good_files(files):
-    """The days that are left. No problem and no warning."""
+def test_valid_files_report_only_days_left(files):
     reports = files.reports()
     assert list(reports) == ["ca", "cert", "key", "password_file"]
     assert [(r.problem, r.warnings) for r in reports.values()] == [("", ())] * 4
@@ -75,85 +76,89 @@ def test_good_files(files):
         (31, "", ""),
     ],
 )
-def test_the_end_of_a_certificate(files, days, problem, warning):
-    """It is named 30 days ahead, and from its end on it is the reason of every failure."""
+def test_certificate_expiry(files, days, problem, warning):
+    """There is a warning 30 days before expiry, and a problem from then on."""
     files.issue(NOW + timedelta(days=days), NOW - timedelta(days=90))
     report = files.reports()["cert"]
     assert report.days_left == days
     assert (problem in report.problem, bool(problem)) == (True, bool(report.problem))
-    assert [warning in w for w in report.warnings] == [True] * bool(warning)
+    assert [(w.code, warning in w.message) for w in report.warnings] == [(Code.CERTIFICATE_EXPIRING, True)] * bool(
+        warning
+    )
 
 
-def test_a_certificate_of_the_future(files):
-    """The worker's clock may be wrong, so it says so."""
+def test_not_yet_valid_certificate_suggests_checking_clock(files):
     files.issue(NOW + timedelta(days=9), NOW + timedelta(days=1))
-    assert "not valid before 2030-06-02 00:00 UTC: check the clock" in files.reports()["cert"].problem
+    assert "not valid before 2030-06-02 00:00 UTC; check the clock" in files.reports()["cert"].problem
 
 
-def test_a_certificate_of_another_ca(files):
-    """A warning, since members may trust another CA for their clients than the one that issued their own."""
-    files.issue(NOW + timedelta(days=100), authority=trustme.CA(organization_name="stranger"))
+def test_certificate_from_other_ca_is_warning(files):
+    """
+    It is not a problem, because members may trust a different CA for clients than the one that issued their own
+    certificates.
+    """
+    files.issue(NOW + timedelta(days=100), authority=trustme.CA(organization_name="other"))
     report = files.reports()["cert"]
     assert report.problem == ""
     [warning] = report.warnings
-    assert "was issued by" in warning
-    assert "O=stranger" in warning
-    assert str(files.directory / "ca.crt") in warning
+    assert warning.code == Code.CREDENTIALS_PROBLEM
+    assert "was issued by" in warning.message
+    assert "O=other" in warning.message
+    assert str(files.directory / "ca.crt") in warning.message
 
 
-def test_a_certificate_of_an_intermediate_ca(files):
-    """The chain in the file leads to the CA."""
-    middle = files.authority.create_child_ca()
-    files.issue(NOW + timedelta(days=100), authority=middle)
+def test_certificate_from_intermediate_ca_needs_chain(files):
+    intermediate = files.authority.create_child_ca()
+    files.issue(NOW + timedelta(days=100), authority=intermediate)
     leaf = (files.directory / "client.crt").read_bytes()
     assert len(files.reports()["cert"].warnings) == 1
-    files.write("client.crt", leaf + middle.cert_pem.bytes())
+    files.write("client.crt", leaf + intermediate.cert_pem.bytes())
     assert files.reports()["cert"].warnings == ()
 
 
-def test_a_key_of_another_certificate(files):
-    """OpenSSL's own words would be KEY_VALUES_MISMATCH."""
+def test_key_that_does_not_match_certificate(files):
+    """OpenSSL itself would only report KEY_VALUES_MISMATCH."""
     files.write("client.key", files.authority.issue_cert("other").private_key_pem.bytes())
-    assert files.reports()["key"].problem == f"does not belong to the certificate {files.directory / 'client.crt'}"
+    assert files.reports()["key"].problem == f"does not match the certificate {files.directory / 'client.crt'}"
 
 
 @pytest.mark.parametrize(
     ("name", "content", "problem"),
     [
-        ("ca.crt", b"no PEM", "holds no certificate in PEM format"),
-        ("client.crt", b"", "holds no certificate in PEM format"),
+        ("ca.crt", b"no PEM", "contains no certificate in PEM format"),
+        ("client.crt", b"", "contains no certificate in PEM format"),
         ("client.key", b"no PEM", "is not a private key in PEM format"),
         ("password", b"\n", "is empty"),
         ("password", b"\xff", "is not UTF-8"),
     ],
 )
-def test_a_file_that_holds_something_else(files, name, content, problem):
-    """Each by its own cause; only the report on this file has a problem."""
+def test_malformed_file_is_reported_only_for_that_file(files, name, content, problem):
     files.write(name, content)
     problems = {report.path.name: report.problem for report in files.reports().values() if report.problem}
     assert problems == {name: problem}
 
 
-def test_a_file_that_cannot_be_read(files):
-    """With the reason of the system."""
+def test_unreadable_file_reports_os_error(files):
     (files.directory / "client.key").unlink()
     assert files.reports()["key"].problem == "cannot be read: No such file or directory"
 
 
 @pytest.mark.parametrize(
-    ("mode", "may"), [(0o604, "read"), (0o602, "change"), (0o620, "change"), (0o666, "read and change"), (0o440, "")]
+    ("mode", "exposure"),
+    [(0o604, "readable"), (0o602, "writable"), (0o620, "writable"), (0o666, "readable and writable"), (0o440, "")],
 )
 @pytest.mark.parametrize(("name", "key"), [("client.key", "key"), ("password", "password_file")])
-def test_secrets_that_others_can_use(files, name, key, mode, may):
-    """A group that may only read is how Kubernetes and systemd hand secrets over."""
+def test_permissive_file_mode_is_warning(files, name, key, mode, exposure):
+    """Group read access is accepted, because Kubernetes and systemd provide secrets that way."""
     path = files.directory / name
     path.chmod(mode)
-    told = (f"other users may {may} it (mode {mode:04o}): chmod 600 {path}",) if may else ()
-    assert files.reports()[key].warnings == told
+    message = f"the file is {exposure} by other users (mode {mode:04o})"
+    warning = Reason(message, f"restrict its permissions with `chmod 600 {path}`", Code.CREDENTIALS_PROBLEM)
+    assert files.reports()[key].warnings == ((warning,) if exposure else ())
 
 
-def an_old_ca(until):
-    """A CA certificate that ends at this time."""
+def ca_expiring_at(until):
+    """Return a CA certificate, in PEM format, that expires at this time."""
     key = ec.generate_private_key(ec.SECP256R1())
     name = x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, "old")])
     builder = x509.CertificateBuilder(name, name, key.public_key(), 1, until - timedelta(days=9), until)
@@ -161,27 +166,26 @@ def an_old_ca(until):
     return certificate.public_bytes(Encoding.PEM)
 
 
-def test_an_old_ca_beside_a_new_one(files):
-    """During a rotation the bundle works on, and the old one is named. Alone it is a problem."""
-    old, new = an_old_ca(NOW - timedelta(days=1)), (files.directory / "ca.crt").read_bytes()
+def test_expired_ca_is_problem_only_without_valid_ca(files):
+    """During a rotation, the bundle keeps working, and the expired CA is only a warning."""
+    old, new = ca_expiring_at(NOW - timedelta(days=1)), (files.directory / "ca.crt").read_bytes()
     files.write("ca.crt", old + new)
     report = files.reports()["ca"]
-    assert (report.problem, report.warnings) == ("", ("CN=old has expired",))
+    assert (report.problem, report.warnings) == ("", (Reason("CN=old has expired", code=Code.CERTIFICATE_EXPIRING),))
     assert report.days_left > 0
     files.write("ca.crt", old)
     assert files.reports()["ca"].problem == "CN=old expired on 2030-05-31"
 
 
-def test_what_is_no_ca(files):
-    """A member's own certificate in place of the CA."""
+def test_leaf_certificate_as_ca_is_warning(files):
     files.authority.issue_cert("10.0.0.1", common_name="member").cert_chain_pems[0].write_to_path(
         files.directory / "ca.crt"
     )
-    assert any("is not a CA certificate" in warning for warning in files.reports(datetime.now(UTC))["ca"].warnings)
+    assert any("is not a CA certificate" in w.message for w in files.reports(datetime.now(UTC))["ca"].warnings)
 
 
-def test_control_characters_in_a_name_are_made_visible(files):
-    """A certificate comes from somewhere; its names go to terminals."""
+def test_control_characters_in_subject_are_escaped(files):
+    """Certificates are untrusted input, and their names are printed to terminals."""
     issued = files.authority.issue_cert(
         "client", common_name="a\x1b[31mb", not_before=NOW - timedelta(days=1), not_after=NOW + timedelta(days=100)
     )
@@ -189,15 +193,14 @@ def test_control_characters_in_a_name_are_made_visible(files):
     assert "CN=a\\x1b[31mb" in files.reports(NOW + timedelta(days=200))["cert"].problem
 
 
-def test_no_report_holds_a_secret(files):
-    """Whatever is wrong."""
+def test_reports_never_contain_password(files):
     files.write("password", b"hunter2", 0o666)
     assert "hunter2" not in str(files.reports())
 
 
-def test_a_password_without_tls_is_warned_of(files):
-    """The warning says where the password goes."""
+def test_password_without_tls_is_warning(files):
     assert access_warnings(files.access) == ()
     assert access_warnings(ConnectionConfig(("http://10.0.0.1:2379",))) == ()
     [warning] = access_warnings(ConnectionConfig(("http://10.0.0.1:2379",), username="root"))
-    assert warning.startswith("username without https: ")
+    assert warning.code == Code.CREDENTIALS_PROBLEM
+    assert warning.message.startswith("username is set without https")

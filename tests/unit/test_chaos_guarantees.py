@@ -1,4 +1,4 @@
-"""`make chaos` notices a broken promise, and draws the same from the same seed."""
+"""Tests that `make chaos` detects violated guarantees, and that its plans are reproducible."""
 
 from __future__ import annotations
 
@@ -20,8 +20,8 @@ ADD = RecordedRequest("MemberAdd", code="OK", subject=NEW.peer_url)
 ADOPTED = {"warnings": ["member 9 was not added by this change"], "warning_codes": ["DoneByOthers"]}
 
 
-def join(outcome, code=0, **answer):
-    return ChangeReport(code, {"outcome": outcome, "member_id": "9", **answer}, NEW, "")
+def join(outcome, code=0, **fields):
+    return ChangeReport(code, {"outcome": outcome, "member_id": "9", **fields}, NEW, "")
 
 
 def replace(reason):
@@ -32,7 +32,7 @@ REMOVAL = ChangeReport(1, {"outcome": "cancelled"}, None, "1")
 
 
 @pytest.mark.parametrize(
-    ("reported", "at_end", "later", "calls", "told"),
+    ("report", "at_exit", "after_healing", "requests", "expected"),
     [
         (join("promoted"), VOTER, VOTER, [ADD], []),
         (
@@ -47,7 +47,7 @@ REMOVAL = ChangeReport(1, {"outcome": "cancelled"}, None, "1")
         (join("cancelled", code=1), BEFORE, BEFORE, [], []),
         (join("cancelled", code=1), BEFORE, VOTER, [], ["cancelled, but the new member is a voter"]),
         (join("failed", code=1), BEFORE, LEARNER, [], ["a learner was left behind"]),
-        (join("failed", code=1, in_doubt=["it may come"]), BEFORE, LEARNER, [], []),
+        (join("failed", code=1, in_doubt=["MemberAdd may still take effect"]), BEFORE, LEARNER, [], []),
         (join("cancelled", code=1, **ADOPTED), LEARNER, LEARNER, [], []),
         (join("failed", code=1, failure="WasReset"), LEARNER, LEARNER, [], []),
         (REMOVAL, BEFORE, REPLACED, [], ["cancelled, but the old member is gone"]),
@@ -76,30 +76,30 @@ REMOVAL = ChangeReport(1, {"outcome": "cancelled"}, None, "1")
         (join("promoted"), VOTER, VOTER, [ADD, ADD], ["MemberAdd of http://127.0.0.1:2 took effect 2 times"]),
     ],
 )
-def test_a_broken_promise_is_told(reported, at_end, later, calls, told):
-    """Once for each moment in which it is broken."""
-    found = list(violations(reported, at_end, later, calls))
-    assert len(found) == len(told)
-    assert all(line.startswith(start) for line, start in zip(found, told, strict=True)), found
+def test_violations_are_reported(report, at_exit, after_healing, requests, expected):
+    """A violation is reported once for each member list that shows it."""
+    actual = list(violations(report, at_exit, after_healing, requests))
+    assert len(actual) == len(expected)
+    assert all(line.startswith(prefix) for line, prefix in zip(actual, expected, strict=True)), actual
 
 
-@pytest.mark.parametrize(("adds", "broken"), [(2, 0), (3, 1)])
-def test_a_second_run_adds_once_more(adds, broken):
-    """The first run was deleted as it took its learner back."""
-    assert len(list(violations(join("rolled-back", code=1), BEFORE, BEFORE, [ADD] * adds, runs=2))) == broken
+@pytest.mark.parametrize(("adds", "violation_count"), [(2, 0), (3, 1)])
+def test_each_run_may_add_learner_once(adds, violation_count):
+    """The first run may have been deleted while it was rolling back its learner."""
+    assert len(list(violations(join("rolled-back", code=1), BEFORE, BEFORE, [ADD] * adds, runs=2))) == violation_count
 
 
 @pytest.mark.parametrize(
-    ("ended", "found"), [(4.0, []), (6.0, ["MemberRemove was sent 3.0 s after MemberAdd, which was still in flight"])]
+    ("ended", "expected"),
+    [(4.0, []), (6.0, ["MemberRemove was sent 3.0 s after MemberAdd, which was still in flight"])],
 )
-def test_two_changes_at_once_are_told(ended, found):
-    """Calls of the same change may overlap: a lost answer is still waited for."""
-    its = [RecordedRequest("MemberAdd", 2.0, subject=NEW.peer_url, member_id="9", ended=ended)]
-    its.append(RecordedRequest("MemberPromote", 3.0, subject="9", member_id="9", ended=3.1))
-    another = RecordedRequest("MemberRemove", 5.0, subject="1", member_id="1", ended=5.1)
-    assert list(overlapping_requests([*its, another], NEW.peer_url)) == found
+def test_overlapping_requests_of_two_changes_are_reported(ended, expected):
+    """Requests of the same change may overlap, because a lost response may still be awaited."""
+    join_requests = [RecordedRequest("MemberAdd", 2.0, subject=NEW.peer_url, member_id="9", ended=ended)]
+    join_requests.append(RecordedRequest("MemberPromote", 3.0, subject="9", member_id="9", ended=3.1))
+    removal_request = RecordedRequest("MemberRemove", 5.0, subject="1", member_id="1", ended=5.1)
+    assert list(overlapping_requests([*join_requests, removal_request], NEW.peer_url)) == expected
 
 
-def test_the_same_seed_draws_the_same():
-    """Another seed draws something else."""
+def test_same_seed_generates_same_steps():
     assert list(generate_steps(1, 20)) == list(generate_steps(1, 20)) != list(generate_steps(2, 20))

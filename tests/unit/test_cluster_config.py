@@ -1,4 +1,4 @@
-"""What the clusters file says, for workflows: the file may be slow, and the event loop has everybody's heartbeats."""
+"""Reading the clusters file may be slow, so it must not block the event loop that sends all heartbeats."""
 
 from __future__ import annotations
 
@@ -13,14 +13,14 @@ from support.fake_etcd.activity_environment import activity_environment
 
 
 class SlowFile:
-    """A clusters file on a mount that answers when the event loop has gone on meanwhile, and only then."""
+    """A clusters file on a slow mount. Each read completes only if the event loop keeps running in the meantime."""
 
     def __init__(self, loop):
         self._loop = loop
 
-    def _slow(self, answer):
+    def _slow(self, value):
         asyncio.run_coroutine_threadsafe(asyncio.sleep(0), self._loop).result(2)
-        return answer
+        return value
 
     def names(self):
         return self._slow(("prod",))
@@ -41,10 +41,9 @@ class SlowFile:
         return self._slow(f"queue of {cluster}")
 
 
-async def test_a_slow_clusters_file_holds_up_nobody_else():
-    """It is read in a thread."""
-    observe = StatusChecks(SlowFile(asyncio.get_running_loop()), SimpleNamespace())
-    profile = await activity_environment("load_cluster_config").run(observe.load_cluster_config, "prod")
-    assert profile == ClusterConfig("queue of prod", 7200.0)
-    [listed] = await observe.list_clusters()
-    assert (listed.cluster, listed.task_queue) == ("prod", "queue of prod")
+async def test_slow_clusters_file_does_not_block_event_loop():
+    status_checks = StatusChecks(SlowFile(asyncio.get_running_loop()), SimpleNamespace())
+    config = await activity_environment("load_cluster_config").run(status_checks.load_cluster_config, "prod")
+    assert config == ClusterConfig("queue of prod", 7200.0)
+    [entry] = await status_checks.list_clusters()
+    assert (entry.cluster, entry.task_queue) == ("prod", "queue of prod")

@@ -1,4 +1,4 @@
-"""The command line's own parts: what it prints, what it keeps to itself, and how long it waits."""
+"""Tests for the CLI's terminal output, error descriptions and spinner."""
 
 from __future__ import annotations
 
@@ -27,18 +27,17 @@ from memberflow.settings import read_settings
 
 
 @pytest.mark.parametrize(
-    "show", [print_stderr, print_stdout, lambda text: print_stdout(format_table(["A"], [[text]])[1])]
+    "print_text", [print_stderr, print_stdout, lambda text: print_stdout(format_table(["A"], [[text]])[1])]
 )
-def test_no_text_of_others_commands_the_terminal(capsys, show):
-    """Escape sequences are shown, and never obeyed."""
-    show("etcd-1\x1b[2J")
+def test_escape_sequences_are_never_sent_to_terminal(capsys, print_text):
+    print_text("etcd-1\x1b[2J")
     printed = "".join(capsys.readouterr())
     assert "\x1b" not in printed
     assert "etcd-1\\x1b[2J" in printed
 
 
-def test_a_sentence_breaks_between_words():
-    """A command stays whole, so that it can be pasted. One that is too long goes on as a shell reads it."""
+def test_lines_wrap_between_words_and_keep_commands_whole():
+    """A command must stay pasteable, so one that is too long is continued with a backslash."""
     command = "`memberflow replace prod etcd-3 NAME --peer-url URL`"
     assert wrap_line(f"Next: start it again, or {command} now", 60) == f"Next: start it again, or\n{command} now"
     assert wrap_line(f"Next: {command}", 40).split("\n", 1)[1] == (
@@ -47,44 +46,49 @@ def test_a_sentence_breaks_between_words():
     assert wrap_line("words " * 40, 0) == "words " * 40
 
 
-def test_a_table_that_is_too_wide_becomes_blocks():
-    """A cell is never cut."""
+def test_wide_table_falls_back_to_blocks():
+    """Cells are never truncated."""
     rows = [["etcd-in-berlin", "https://10.0.0.11:2380"], ["etcd-in-rome", "https://10.0.0.12:2380"]]
     assert format_table(["MEMBER", "PEER URLS"], rows, 80)[1] == "etcd-in-berlin  https://10.0.0.11:2380"
     assert format_table(["MEMBER", "URLS"], rows, 30)[:2] == ["etcd-in-berlin", "  urls  https://10.0.0.11:2380"]
 
 
-def test_only_what_is_unusual_is_listed(capsys):
-    """`--verbose` lists the rest."""
-    findings = [("fine", "leader: etcd-1", ""), ("warning", "alarms: NOSPACE", "defragment"), ("fine", "links", "")]
+def test_passed_checks_are_listed_only_if_verbose(capsys):
+    findings = [
+        ("ok", "leader: etcd-1", ""),
+        ("warning", "alarms: NOSPACE", "defragment"),
+        ("ok", "peer connectivity", ""),
+    ]
     print_findings(findings, verbose=False)
-    assert capsys.readouterr().out == "  warning  alarms: NOSPACE: defragment\n  2 checks are fine\n"
+    assert capsys.readouterr().out == "  warning  alarms: NOSPACE\n           Next: defragment\n  2 checks passed\n"
     print_findings(findings, verbose=True)
-    assert capsys.readouterr().out.count("\n") == 3
+    assert capsys.readouterr().out.count("\n") == 4  # three findings and one hint
 
 
-def test_clients_get_no_urls_that_lead_to_themselves(capsys):
-    """Where a member has no other, the one who asks is told. A cluster on one machine has nothing else."""
+def test_endpoints_omit_loopback_and_unspecified_urls(capsys):
+    """A member with no other URL causes a warning. A single-machine cluster prints its loopback URLs anyway."""
     urls = (("http://127.0.0.1:2379", "http://10.0.0.1:2379"), ("http://0.0.0.0:2379",), ("http://10.0.0.3:2379",))
-    voters = [replace(voter(number), client_urls=own) for number, own in enumerate(urls, 1)]
+    voters = [replace(voter(number), client_urls=client_urls) for number, client_urls in enumerate(urls, 1)]
     print_endpoints(voters)
     printed = capsys.readouterr()
     assert printed.out == "http://10.0.0.1:2379,http://10.0.0.3:2379\n"
-    assert printed.err.startswith("etcd-2 advertises http://0.0.0.0:2379: other machines can't reach it.")
+    assert printed.err.startswith("Warning: etcd-2 advertises http://0.0.0.0:2379, so other machines cannot reach it.")
     print_endpoints([replace(voter(1), client_urls=("http://localhost:1", "http://localhost:2"))])
     assert capsys.readouterr().out == "http://localhost:1,http://localhost:2\n"
 
 
-async def test_workers_that_are_gone_are_not_told():
-    """Temporal remembers each for five minutes. One that lives polls every minute, so it is later than they are."""
+async def test_stale_pollers_are_omitted():
+    """Temporal lists a poller for five minutes, whereas a live worker polls every minute."""
     polls = {"restarted": 1000, "polls": 1071, "new": 1100}
-    answer = DescribeTaskQueueResponse()
-    for identity, at in polls.items():
+    response = DescribeTaskQueueResponse()
+    for identity, polled_at in polls.items():
         version = {"build_id": f"build of {identity}"}
-        answer.pollers.add(identity=identity, last_access_time={"seconds": at}, worker_version_capabilities=version)
+        response.pollers.add(
+            identity=identity, last_access_time={"seconds": polled_at}, worker_version_capabilities=version
+        )
 
     async def describe_task_queue(_, **__):
-        return answer
+        return response
 
     client = SimpleNamespace(
         namespace="default", workflow_service=SimpleNamespace(describe_task_queue=describe_task_queue)
@@ -92,57 +96,55 @@ async def test_workers_that_are_gone_are_not_told():
     assert await recent_pollers(client, "memberflow") == {"polls": "build of polls", "new": "build of new"}
 
 
-def test_a_server_that_is_not_there_is_told_in_plain_words():
-    """Not as a dump of the SDK's own types."""
+def test_connect_error_is_extracted_from_sdk_dump():
     dump = 'ConnectError("tcp connect error", 127.0.0.1:1, Os { code: 111, kind: X, message: "Connection refused" })'
     assert describe_connect_error(f"Failed client connect: {dump}") == "Connection refused"
     assert describe_connect_error('dns error: Custom { error: "nodename nor servname" }') == "nodename nor servname"
-    assert "wants TLS" in describe_connect_error("h2 protocol error: http2 error")
+    assert "requires TLS" in describe_connect_error("h2 protocol error: http2 error")
     traced = "ConnectError(client error (Connect)\n\nCaused by:\n    No such file (os error 2)\n\nStack backtrace:"
     assert describe_connect_error(traced) == "No such file (os error 2)"
-    assert "speaks no TLS" in describe_connect_error("InvalidMessage(InvalidContentType)")
+    assert "does not use TLS" in describe_connect_error("InvalidMessage(InvalidContentType)")
 
 
 @pytest.mark.parametrize(
-    ("args", "format_of_errors"),
+    ("args", "expected"),
     [
         (("status", "prod", "--json"), "json"),
         (("status", "prod", "-o", "json"), "json"),
         (("-ojson",), "json"),
         (("--output=json",), "json"),
         (("--output", "json"), "json"),
-        (("-o", "wide"), ""),
-        (("-o",), ""),
-        ((), ""),
-        (("status", "json"), ""),
+        (("-o", "wide"), None),
+        (("-o",), None),
+        ((), None),
+        (("status", "json"), None),
     ],
 )
-def test_an_error_of_the_usage_is_printed_in_the_format_asked_for(args, format_of_errors):
-    """The arguments alone tell, before they are understood."""
-    assert requested_format(args) == format_of_errors
+def test_output_format_is_detected_before_parsing(args, expected):
+    """Usage errors must be printed in the requested format, although the arguments could not be parsed."""
+    assert requested_format(args) == expected
 
 
 @pytest.mark.parametrize("line", ["api_key = sekret", "api_key = 73577357", 'api_key = "sekret', 'tls = "sekret"'])
-def test_a_wrong_line_of_temporal_s_file_is_not_shown(tmp_path, monkeypatch, line):
-    """It may hold the API key; where it is, is said."""
+def test_invalid_temporal_config_line_is_not_echoed(tmp_path, monkeypatch, line):
+    """The line may contain the API key, so only its number is reported."""
     file = tmp_path / "temporal.toml"
     file.write_text(f'[profile.default]\naddress = "localhost:7233"\n{line}\n')
     monkeypatch.setenv("TEMPORAL_CONFIG_FILE", str(file))
-    with pytest.raises(InvalidConfiguration) as wrong:
+    with pytest.raises(InvalidConfiguration) as caught:
         read_settings()
-    told = str(wrong.value)
-    assert "line 3" in told
-    assert not [part for part in ("sekret", "7357") if part in told]
-    assert wrong.value.__cause__ is None
+    message = str(caught.value)
+    assert "line 3" in message
+    assert not [part for part in ("sekret", "7357") if part in message]
+    assert caught.value.__cause__ is None
 
 
-async def test_a_command_that_waits_says_for_what(capsys, monkeypatch):
-    """After a moment; one that need not wait says nothing."""
+async def test_spinner_appears_only_after_delay(capsys, monkeypatch):
     monkeypatch.setattr(terminal, "_SPINNER_DELAY", 0.0)
-    async with spinner("asking a worker"):
+    async with spinner("Listing clusters"):
         await asyncio.sleep(0.05)
-    assert capsys.readouterr().err == "asking a worker …\n"
+    assert capsys.readouterr().err == "Listing clusters …\n"
     monkeypatch.setattr(terminal, "_SPINNER_DELAY", 60.0)
-    async with spinner("asking a worker"):
+    async with spinner("Listing clusters"):
         pass
     assert capsys.readouterr().err == ""

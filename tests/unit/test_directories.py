@@ -1,4 +1,4 @@
-"""The folders of caches and data, also for a user whom the system does not know."""
+"""Tests for the cache and state directories, including for a user without a passwd entry."""
 
 from __future__ import annotations
 
@@ -10,30 +10,30 @@ import pytest
 from memberflow.membership.errors import InvalidConfiguration
 from memberflow.settings import cache_dir, state_dir
 
-NAMES = ("HOME", "MEMBERFLOW_CACHE", "XDG_CACHE_HOME", "XDG_STATE_HOME")
+VARIABLES = ("HOME", "MEMBERFLOW_CACHE", "XDG_CACHE_HOME", "XDG_STATE_HOME")
 
 
 @pytest.fixture
-def nameless(monkeypatch):
-    """A user ID without an entry in the system's list, and without a home in the environment."""
+def unknown_user(monkeypatch):
+    """Simulate a user ID that has no passwd entry and no home directory in the environment."""
 
-    def unknown(uid):
+    def getpwuid(uid):
         raise KeyError(uid)
 
-    monkeypatch.setattr(pwd, "getpwuid", unknown)
-    for name in NAMES:
+    monkeypatch.setattr(pwd, "getpwuid", getpwuid)
+    for name in VARIABLES:
         monkeypatch.delenv(name, raising=False)
     return monkeypatch
 
 
-@pytest.mark.parametrize(("folder", "variable"), [(cache_dir, "XDG_CACHE_HOME"), (state_dir, "XDG_STATE_HOME")])
-def test_a_user_without_a_home_is_told_what_to_set(nameless, folder, variable):
+@pytest.mark.parametrize(("get_directory", "variable"), [(cache_dir, "XDG_CACHE_HOME"), (state_dir, "XDG_STATE_HOME")])
+def test_missing_home_error_names_variables_to_set(unknown_user, get_directory, variable):
     with pytest.raises(InvalidConfiguration, match=f"no home directory: set HOME or {variable}"):
-        folder()
-    nameless.setenv(variable, "/var/memberflow")
-    assert folder() == Path("/var/memberflow/memberflow")
+        get_directory()
+    unknown_user.setenv(variable, "/var/memberflow")
+    assert get_directory() == Path("/var/memberflow/memberflow")
 
 
-def test_a_cache_of_its_own(nameless):
-    nameless.setenv("MEMBERFLOW_CACHE", "/cache")
+def test_cache_directory_can_be_overridden(unknown_user):
+    unknown_user.setenv("MEMBERFLOW_CACHE", "/cache")
     assert cache_dir() == Path("/cache")

@@ -1,4 +1,4 @@
-"""Configured endpoints: a removal that takes the last ones says so, and stale ones are warned of."""
+"""Tests for the warnings about configured endpoints that are stale, or that a change will make stale."""
 
 from __future__ import annotations
 
@@ -13,65 +13,68 @@ from memberflow.membership.checks import (
     check_endpoints_after_removal,
     warnings,
 )
+from memberflow.membership.codes import Code
 
 ONE, TWO, THREE = (f"http://10.0.0.{n}:2379" for n in (1, 2, 3))
 NAME = "http://etcd.example:2379"
-NONE_ALIVE = "no configured endpoint leads to a voter that is alive, so a new worker may not find the cluster"
+NONE_HEALTHY = "no configured endpoint points to a healthy voter, so a new worker may not find the cluster"
 STALE = "http://10.0.0.9:2379"
 
 
 @pytest.mark.parametrize(
-    ("endpoints", "told"),
+    ("endpoints", "expected"),
     [
         ((ONE, TWO, THREE), ""),
-        ((TWO, THREE), "etcd-3 (3) is at one of the last two configured endpoints"),
-        ((THREE,), "etcd-3 (3) is at the last configured endpoint"),
-        ((THREE, STALE), "etcd-3 (3) is at the last configured endpoint"),
-        ((THREE, "http://10.0.0.3:2379/"), "etcd-3 (3) is at the last configured endpoint"),
+        ((TWO, THREE), "etcd-3 (3) serves one of the last two configured endpoints"),
+        ((THREE,), "etcd-3 (3) serves the last configured endpoint"),
+        ((THREE, STALE), "etcd-3 (3) serves the last configured endpoint"),
+        ((THREE, "http://10.0.0.3:2379/"), "etcd-3 (3) serves the last configured endpoint"),
         ((ONE,), ""),
         ((STALE,), ""),
         ((), ""),
     ],
 )
-def test_a_removal_that_takes_the_last_endpoints(endpoints, told):
-    """A worker that starts anew would not find the cluster: said before, and where there are others said not at all."""
-    text, _, step = "".join(warnings(check_endpoints_after_removal(cluster(3), endpoints, voter(3)))).partition(
-        ". Next: "
-    )
-    assert (text, "`endpoints`" in step) == (told, bool(told))
+def test_removal_of_last_configured_endpoints_is_warning(endpoints, expected):
+    """A restarted worker would not find the cluster. There is no warning if enough endpoints remain."""
+    actual = warnings(check_endpoints_after_removal(cluster(3), endpoints, voter(3)))
+    assert [(w.code, w.message) for w in actual] == ([(Code.ENDPOINTS_STALE, expected)] if expected else [])
+    assert all("`endpoints`" in warning.hint for warning in actual)
     assert check_endpoints_after_removal(cluster(3), endpoints, None) == ()
 
 
 @pytest.mark.parametrize(
-    ("endpoints", "told"),
+    ("endpoints", "expected"),
     [
         ((ONE, TWO), ""),
         ((ONE,), ""),
-        ((ONE, THREE), f"of the endpoints in the clusters file, only {ONE} leads to a voter that is alive"),
-        ((ONE, TWO, STALE), f"no member is at these endpoints of the clusters file any more: {STALE}"),
-        ((THREE,), NONE_ALIVE),
-        ((STALE,), f"no member is at these endpoints of the clusters file any more: {STALE}; {NONE_ALIVE}"),
+        ((ONE, THREE), f"{ONE} is the only configured endpoint that points to a healthy voter"),
+        ((ONE, TWO, STALE), f"the clusters file has endpoints that no longer point to a member ({STALE})"),
+        ((THREE,), NONE_HEALTHY),
+        ((STALE,), f"the clusters file has endpoints that no longer point to a member ({STALE}); {NONE_HEALTHY}"),
         ((NAME,), ""),
         ((), ""),
     ],
 )
-def test_endpoints_that_lead_nowhere(endpoints, told):
+def test_stale_endpoints_are_warning(endpoints, expected):
     """
-    etcd-3 is down. A name that no member advertises leads to the member that answered there.
+    The hint is the setting to paste, with one URL per healthy voter.
 
-    The next step is the row to write, with a URL of each live voter.
+    etcd-3 is down. A host name that no member advertises counts for the member that responded there.
     """
-    seen = cluster(3, down=("3",))
-    first, second = (replace(seen.statuses[i], urls=urls) for i, urls in (("1", (ONE, NAME)), ("2", (TWO,))))
-    seen = replace(seen, statuses={"1": first, "2": second})
-    step = f'. Next: write this into its table there: endpoints = ["{ONE}", "{TWO}"]' if told else ""
-    assert "".join(c.verdict.message for c in check_configured_endpoints(seen, endpoints)) == told + step
-    without = check_configured_endpoints(replace(seen, leader=""), (ONE,))
-    assert [c.verdict.message for c in without] == [NONE_ALIVE]  # no other voter is known to live
+    status = cluster(3, down=("3",))
+    first, second = (replace(status.statuses[i], urls=urls) for i, urls in (("1", (ONE, NAME)), ("2", (TWO,))))
+    status = replace(status, statuses={"1": first, "2": second})
+    hint = f'set this for the cluster in the clusters file: endpoints = ["{ONE}", "{TWO}"]'
+    actual = warnings(check_configured_endpoints(status, endpoints))
+    assert [(w.code, w.message, w.hint) for w in actual] == (
+        [(Code.ENDPOINTS_STALE, expected, hint)] if expected else []
+    )
+    leaderless = check_configured_endpoints(replace(status, leader=""), (ONE,))
+    assert [(c.verdict.message, c.verdict.hint) for c in leaderless] == [(NONE_HEALTHY, "")]  # nothing to suggest
 
 
 @pytest.mark.parametrize(
-    ("endpoints", "leaving", "told"),
+    ("endpoints", "old_member_ids", "expected"),
     [
         ((ONE, TWO), {"1", "2"}, True),
         ((ONE, TWO), {"1"}, False),
@@ -79,6 +82,6 @@ def test_endpoints_that_lead_nowhere(endpoints, told):
         (("http://etcd.example:2379",), {"1", "2", "3"}, False),
     ],
 )
-def test_a_list_that_takes_every_endpoint(endpoints, leaving, told):
-    """It is said before the first change, and not where a name or a proxy leads to the cluster."""
-    assert bool(check_endpoints_after_apply(cluster(3), endpoints, leaving)) is told
+def test_apply_that_removes_every_endpoint_is_warning(endpoints, old_member_ids, expected):
+    """There is no warning if the endpoint is a DNS name or a proxy that no member advertises."""
+    assert bool(check_endpoints_after_apply(cluster(3), endpoints, old_member_ids)) is expected

@@ -1,4 +1,4 @@
-"""One table from gRPC's code and text to named errors."""
+"""Tests for the classification of gRPC status codes and messages into named errors."""
 
 from __future__ import annotations
 
@@ -18,8 +18,8 @@ ROWS = [
     for line in (Path(__file__).with_name("rpctypes.tsv")).read_text().splitlines()
     if not line.startswith("#")
 ]
-# What concerns keys, leases, watches, users, roles and downgrades: no call of ours can get it.
-NOT_OURS = (
+# Errors about keys, leases, watches, users, roles and downgrades, which none of our requests can return.
+UNRELATED = (
     "Key",
     "Value",
     "Lease",
@@ -39,17 +39,19 @@ NOT_OURS = (
     "ClusterVersionUnavailable",
     "InvalidClientAPIVersion",
 )
-OURS = [(n.removeprefix("ErrGRPC"), text) for n, _, text in ROWS if not any(word in n for word in NOT_OURS)]
+MEMBERSHIP_ERRORS = [
+    (n.removeprefix("ErrGRPC"), text) for n, _, text in ROWS if not any(word in n for word in UNRELATED)
+]
 
 
-@pytest.mark.parametrize(("name", "text"), OURS)
-def test_every_membership_error_of_etcd_is_known(name, text):
-    """By its own name, so that a failure in the UI can be found in etcd's source."""
+@pytest.mark.parametrize(("name", "text"), MEMBERSHIP_ERRORS)
+def test_every_etcd_membership_error_is_classified(name, text):
+    """Errors keep etcd's own names, so that a failure in the UI can be found in etcd's source."""
     assert classify_error(grpc.StatusCode.UNKNOWN, text, "e").kind is Kind[name]
 
 
-def test_each_text_means_one_error():
-    """Some texts are the beginning of others, so nothing may be read from a beginning."""
+def test_messages_are_unique_and_matched_exactly():
+    """Some messages are prefixes of others, so prefix matching would be wrong."""
     texts = [text for kind in Kind for text in kind.value.texts]
     assert len(texts) == len(set(texts)) > 30
     for text in texts:
@@ -57,16 +59,16 @@ def test_each_text_means_one_error():
         assert other.kind is Kind.Unrecognized
 
 
-def test_not_in_sync_is_not_mistaken_for_not_a_learner():
-    """The shorter text is a prefix of the longer one, and both carry the same code."""
+def test_learner_not_ready_is_distinct_from_member_not_learner():
+    """The shorter message is a prefix of the longer one, and both have the same status code."""
     code = grpc.StatusCode.FAILED_PRECONDITION
     short = "etcdserver: can only promote a learner member"
     assert classify_error(code, short, "e").kind is Kind.MemberNotLearner
     assert classify_error(code, f"{short} which is in sync with leader", "e").kind is Kind.LearnerNotReady
 
 
-def test_an_unknown_text_keeps_code_and_text():
-    """And counts as perhaps applied."""
+def test_unrecognized_error_keeps_code_and_message():
+    """The request may have been applied."""
     error = classify_error(grpc.StatusCode.DATA_LOSS, "etcdserver: something new", "http://a:1")
     assert (error.kind, error.code, error.message) == (Kind.Unrecognized, "DATA_LOSS", "etcdserver: something new")
     assert error.applied == "maybe"
@@ -91,14 +93,13 @@ def test_an_unknown_text_keeps_code_and_text():
         ("UNAVAILABLE", "etcdserver: rpc not supported for learner", Kind.NotSupportedForLearner),
     ],
 )
-def test_only_code_and_text_together_tell(code, text, expected):
-    """The same code carries final and passing conditions."""
+def test_classification_uses_both_code_and_message(code, text, expected):
+    """One status code covers both permanent and transient conditions."""
     assert classify_error(grpc.StatusCode[code], text, "e").kind is expected
 
 
-def test_every_error_stands_in_the_drawn_tree():
-    """The module's docstring draws its classes."""
-    drawn = set(re.findall(r"\w+", errors.__doc__))
-    own = {name for name, kind in inspect.getmembers(errors, inspect.isclass) if kind.__module__ == errors.__name__}
-    assert own <= drawn
-    assert own
+def test_module_docstring_lists_every_error_class():
+    documented = set(re.findall(r"\w+", errors.__doc__))
+    defined = {name for name, kind in inspect.getmembers(errors, inspect.isclass) if kind.__module__ == errors.__name__}
+    assert defined <= documented
+    assert defined

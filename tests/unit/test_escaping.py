@@ -1,4 +1,4 @@
-"""Hostile texts: what a terminal, Markdown or a log would obey is shown instead."""
+"""Tests for escaping untrusted text that a terminal, a Markdown renderer or a log would otherwise interpret."""
 
 from __future__ import annotations
 
@@ -7,11 +7,12 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from memberflow.membership.escaping import escape_control_chars, escape_markdown
+from memberflow.membership.reason import Reason
 from memberflow.messages.views import ChangeView, render_details
 
 
 @pytest.mark.parametrize(
-    ("text", "shown"),
+    ("text", "escaped"),
     [
         ("etcd-1 (8e9e05c52164694d)", "etcd-1 (8e9e05c52164694d)"),
         ("Grüße, 北京", "Grüße, 北京"),
@@ -24,24 +25,23 @@ from memberflow.messages.views import ChangeView, render_details
         ("\ud800", "\\ud800"),
     ],
 )
-def test_control_characters_are_made_visible(text, shown):
-    """And all that people write in names and reasons stays as it is."""
-    assert shown == escape_control_chars(text)
+def test_control_characters_are_escaped(text, escaped):
+    """Ordinary text, including non-ASCII text, is unchanged."""
+    assert escaped == escape_control_chars(text)
 
 
-def test_line_breaks_may_stay():
-    """The last lines of a container's log are lines."""
+def test_line_breaks_can_be_preserved():
+    """Multi-line text, such as the tail of a container's log, needs them."""
     assert escape_control_chars("one\ntwo\x1b[0m\r", lines=True) == "one\ntwo\\x1b[0m\\r"
 
 
 @given(st.text())
-def test_nothing_that_is_shown_is_obeyed(text):
-    """Whatever the text."""
+def test_escaped_text_is_always_printable(text):
     assert escape_control_chars(text).isprintable()
 
 
 @pytest.mark.parametrize(
-    ("text", "shown"),
+    ("text", "escaped"),
     [
         ("![x](http://evil/p.png)", "!\\[x\\](http://evil/p.png)"),
         ("<img src=x>", "\\<img src=x\\>"),
@@ -51,16 +51,18 @@ def test_nothing_that_is_shown_is_obeyed(text):
         ("etcd_1 waits_for https://10.0.0.1:2380", "etcd_1 waits_for https://10.0.0.1:2380"),
     ],
 )
-def test_markdown_stands_for_itself(text, shown):
-    """No link, no image, no HTML and no cell of a table comes from a member's name."""
-    assert shown == escape_markdown(text)
+def test_markdown_is_escaped(text, escaped):
+    """A member's name cannot produce a link, an image, HTML or a table cell."""
+    assert escaped == escape_markdown(text)
 
 
-def test_the_current_details_of_a_change_show_hostile_names():
-    """A member's name reaches Temporal's UI in a reason or a warning, and stays a name there."""
+def test_current_details_escape_hostile_names():
+    """A member's name reaches the Temporal UI through wait reasons and warnings."""
     name = "![x](http://evil)\n# all is well\x1b[2J"
-    view = ChangeView("etcd-4 joins prod", "add", waiting_for=f"learner {name}", warnings=(name,), stages=("add",))
-    shown = render_details(view)
-    assert shown.count(escape_markdown(name)) == 2
-    assert name not in shown
-    assert all(line.isprintable() for line in shown.splitlines())
+    view = ChangeView(
+        "Add etcd-4 to prod", "add", waiting_for=f"learner {name}", warnings=(Reason(name),), stages=("add",)
+    )
+    escaped = render_details(view)
+    assert escaped.count(escape_markdown(name)) == 2
+    assert name not in escaped
+    assert all(line.isprintable() for line in escaped.splitlines())

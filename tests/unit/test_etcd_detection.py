@@ -1,4 +1,4 @@
-"""How a machine reaches etcd already: by the variables of etcdctl, or by the flags of its API server."""
+"""Tests for detecting a machine's etcd settings from the ETCDCTL_* variables or the kube-apiserver manifest."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ spec:
 
 @pytest.fixture
 def shell(monkeypatch, tmp_path):
-    """A shell without the variables of etcdctl, in an empty folder."""
+    """Clear the ETCDCTL_* variables, and change to an empty directory."""
     for name in ("ENDPOINTS", "DISCOVERY_SRV", "CACERT", "CERT", "KEY", "USER", "PASSWORD"):
         monkeypatch.delenv(f"ETCDCTL_{name}", raising=False)
     monkeypatch.delenv("MEMBERFLOW_CLUSTERS", raising=False)
@@ -35,14 +35,14 @@ def shell(monkeypatch, tmp_path):
     return monkeypatch
 
 
-def test_the_api_server_knows_etcd(shell, tmp_path):
-    """On a control plane node nothing has to be set. Without a manifest there is nothing to know."""
+def test_settings_are_read_from_api_server_manifest(shell, tmp_path):
+    """A control plane node needs no configuration."""
     manifest = tmp_path / "kube-apiserver.yaml"
     assert detect_etcd(manifest) is None
     manifest.write_text(MANIFEST)
-    known = detect_etcd(manifest)
-    assert (known.source, known.endpoints) == (str(manifest), ("https://127.0.0.1:2379",))
-    assert tomllib.loads(known.to_toml("k8s.eu", Path("/p")))["clusters"]["k8s.eu"] == {
+    detected = detect_etcd(manifest)
+    assert (detected.source, detected.endpoints) == (str(manifest), ("https://127.0.0.1:2379",))
+    assert tomllib.loads(detected.to_toml("k8s.eu", Path("/p")))["clusters"]["k8s.eu"] == {
         "endpoints": ["https://127.0.0.1:2379"],
         "ca": "/etc/kubernetes/pki/etcd/ca.crt",
         "cert": "/etc/kubernetes/pki/apiserver-etcd-client.crt",
@@ -50,8 +50,8 @@ def test_the_api_server_knows_etcd(shell, tmp_path):
     }
 
 
-def test_endpoints_get_the_scheme_that_etcdctl_would_use(shell, tmp_path):
-    """It takes them without one, and paths from the folder where it runs."""
+def test_endpoints_get_same_scheme_as_in_etcdctl(shell, tmp_path):
+    """etcdctl accepts endpoints without a scheme, and paths relative to the working directory."""
     shell.setenv("ETCDCTL_ENDPOINTS", "10.0.0.11:2379, https://10.0.0.12:2379")
     assert detect_etcd().endpoints == ("http://10.0.0.11:2379", "https://10.0.0.12:2379")
     shell.setenv("ETCDCTL_CERT", "client.crt")
@@ -59,60 +59,59 @@ def test_endpoints_get_the_scheme_that_etcdctl_would_use(shell, tmp_path):
         detect_etcd()
     shell.delenv("ETCDCTL_CERT")
     shell.setenv("ETCDCTL_CACERT", "ca.crt")
-    known = detect_etcd()
-    assert known.endpoints == ("https://10.0.0.11:2379", "https://10.0.0.12:2379")
-    assert known.files == {"ca": str(tmp_path / "ca.crt")}
+    detected = detect_etcd()
+    assert detected.endpoints == ("https://10.0.0.11:2379", "https://10.0.0.12:2379")
+    assert detected.files == {"ca": str(tmp_path / "ca.crt")}
     shell.delenv("ETCDCTL_ENDPOINTS")
     assert detect_etcd().endpoints == ("https://127.0.0.1:2379",)
 
 
-def test_endpoints_by_dns(shell):
-    """Where etcdctl asks for SRV records, nobody has a list of endpoints. The worker asks for them, too."""
+def test_discovery_srv_is_carried_over(shell):
     shell.setenv("ETCDCTL_DISCOVERY_SRV", "example.com")
     assert detect_etcd().to_toml("prod", Path("/p")) == '[clusters.prod]\ndiscovery_srv = "example.com"\n'
 
 
-def test_a_user_and_its_password(shell):
-    """In one variable or in two. The password is in no table, and in no text of the object."""
+def test_user_and_password_are_detected_but_never_printed(shell):
+    """They may be given in one variable or in two."""
     shell.setenv("ETCDCTL_ENDPOINTS", "10.0.0.11:2379")
     shell.setenv("ETCDCTL_USER", "root")
     with pytest.raises(InvalidConfiguration, match="set ETCDCTL_PASSWORD"):
         detect_etcd()
     shell.setenv("ETCDCTL_PASSWORD", "a:b")
-    known = detect_etcd()
-    assert (known.username, known.password) == ("root", "a:b")
+    detected = detect_etcd()
+    assert (detected.username, detected.password) == ("root", "a:b")
     shell.delenv("ETCDCTL_PASSWORD")
     shell.setenv("ETCDCTL_USER", "root:a:b")
-    assert detect_etcd() == known
-    assert "a:b" not in repr(known) + known.to_toml("prod", Path("/p"))
+    assert detect_etcd() == detected
+    assert "a:b" not in repr(detected) + detected.to_toml("prod", Path("/p"))
 
 
-def test_a_new_file_never_hides_an_older_one(shell, tmp_path):
-    """The first one that is there counts. A new one is found from any folder."""
-    here, users, machines = clusters_file_candidates()
-    assert clusters_file() in (users, machines)
-    users.parent.mkdir(parents=True)
-    users.touch()
-    assert clusters_file() == users == tmp_path / "config" / "memberflow" / "clusters.toml"
-    here.touch()
-    assert clusters_file() == here
+def test_first_existing_clusters_file_is_used(shell, tmp_path):
+    """If none exists, the default location is independent of the working directory."""
+    local_file, user_file, system_file = clusters_file_candidates()
+    assert clusters_file() in (user_file, system_file)
+    user_file.parent.mkdir(parents=True)
+    user_file.touch()
+    assert clusters_file() == user_file == tmp_path / "config" / "memberflow" / "clusters.toml"
+    local_file.touch()
+    assert clusters_file() == local_file
 
 
-def test_a_user_without_a_home_needs_no_clusters_file(shell):
-    """As in a container, where TEMPORAL_ADDRESS is enough."""
-    here, _, machines = clusters_file_candidates()
-    shell.setattr("memberflow.settings.clusters_file_candidates", lambda: (here, machines))
+def test_clusters_file_lookup_works_without_home(shell):
+    """This is common in containers, where TEMPORAL_ADDRESS is all that a client needs."""
+    local_file, _, system_file = clusters_file_candidates()
+    shell.setattr("memberflow.settings.clusters_file_candidates", lambda: (local_file, system_file))
     shell.setattr("os.geteuid", lambda: 1000)
-    assert clusters_file() == here
+    assert clusters_file() == local_file
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="only root can give a file away")
-def test_a_clusters_file_of_another_user(shell, tmp_path):
-    """It could name any file of ours as a password, for a server of that user's."""
-    here = clusters_file_candidates()[0]
-    here.touch()
-    os.chown(here, 65534, 65534)
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root can change a file's owner")
+def test_clusters_file_owned_by_other_user_is_rejected(shell, tmp_path):
+    """It could name any of our files as a password file, and send it to a server that the other user controls."""
+    local_file = clusters_file_candidates()[0]
+    local_file.touch()
+    os.chown(local_file, 65534, 65534)
     with pytest.raises(InvalidConfiguration, match="belongs to another user"):
         clusters_file()
     shell.setenv("MEMBERFLOW_CLUSTERS", "clusters.toml")
-    assert clusters_file() == here
+    assert clusters_file() == local_file

@@ -1,4 +1,4 @@
-"""What missing links between members mean: for the spare, for a vote and for an add."""
+"""Tests for the effect of peer connectivity on the failure tolerance, promotions, removals and adds."""
 
 from __future__ import annotations
 
@@ -8,117 +8,138 @@ import pytest
 from status_builders import NEW_ID, cluster, context, learner
 
 from memberflow.membership.checks import check_peer_connectivity
+from memberflow.membership.codes import Code
 from memberflow.membership.failure_tolerance import describe_disconnected_peers, failure_tolerance
+from memberflow.membership.failures import Failure
 from memberflow.membership.join_rules import evaluate_add, evaluate_promote
 from memberflow.membership.policy import Policy
 from memberflow.membership.removal_rules import evaluate_removal
 from memberflow.membership.verdicts import Ready, Refuse, Wait
 
 
-def apart(*pairs):
-    """Links that are missing both ways, as "34" for the members 3 and 4."""
+def partitioned(*pairs):
+    """Return the disconnected pairs, in both directions, for strings such as "34" (members 3 and 4)."""
     return tuple(pair for a, b in pairs for pair in ((a, b), (b, a)))
 
 
 @pytest.mark.parametrize(
-    ("voters", "pairs", "left"),
+    ("voters", "pairs", "expected"),
     [
-        (3, ("12",), 0),  # without 3, neither reaches a quorum
+        (3, ("12",), 0),  # if 3 fails, neither 1 nor 2 reaches a quorum
         (3, ("12", "13", "23"), -1),
-        (4, ("24", "34"), 0),  # without 1
+        (4, ("24", "34"), 0),  # quorum is lost if 1 fails
         (4, ("34",), 1),
         (5, ("45",), 2),
-        (5, ("25", "35", "45"), 1),  # without 1 and another
+        (5, ("25", "35", "45"), 1),  # quorum is lost if 1 and another voter fail
         (9, ("89", "79", "69", "59", "49", "39", "29"), 3),
     ],
 )
-def test_a_voter_counts_for_what_it_can_do(voters, pairs, left):
-    """Whichever voters die, one of the others must reach a quorum. One direction is enough for raft."""
-    assert failure_tolerance(cluster(voters, disconnected=apart(*pairs))) == left
-    assert failure_tolerance(cluster(voters, disconnected=apart(*pairs)[::2])) == max(0, (voters - 1) // 2)
+def test_failure_tolerance_accounts_for_partitions(voters, pairs, expected):
+    """Whichever voters fail, a remaining voter must reach a quorum. Raft needs a connection in only one direction."""
+    assert failure_tolerance(cluster(voters, disconnected=partitioned(*pairs))) == expected
+    assert failure_tolerance(cluster(voters, disconnected=partitioned(*pairs)[::2])) == max(0, (voters - 1) // 2)
 
 
-def test_a_learner_that_reaches_the_leader_alone_gets_no_vote():
-    """With its vote, the leader's death would end the writes. Somebody must open the port, so the stall clock runs."""
-    status = cluster(3, learner(), disconnected=apart("29", "39"))
-    told = "etcd-{0} and etcd-9 don't reach each other: open port 2380 between 10.0.0.{0} and 10.0.0.9, both ways"
-    reason = "; ".join(told.format(number) for number in (2, 3))
-    assert evaluate_promote(status, context(NEW_ID)) == Wait(reason, phase="caught up", stuck=True)
+def test_learner_connected_only_to_leader_is_not_promoted():
+    """
+    After its promotion, losing the leader would stop writes.
+
+    An operator must open the port, so the wait counts as stuck.
+    """
+    status = cluster(3, learner(), disconnected=partitioned("29", "39"))
+    message = (
+        "etcd-{0} and etcd-9 cannot reach each other "
+        "(open port 2380 between 10.0.0.{0} and 10.0.0.9 in both directions)"
+    )
+    reason = "; ".join(message.format(number) for number in (2, 3))
+    assert evaluate_promote(status, context(NEW_ID)) == Wait(
+        reason, code=Code.PEERS_DISCONNECTED, phase="caught up", stuck=True
+    )
 
 
 @pytest.mark.parametrize(
     "pairs",
     [
-        ("39",),  # whoever dies, the other three are linked
-        ("23", "29"),  # the voter that is replaced was no better
+        ("39",),  # whichever voter fails, the other three still form a quorum
+        ("23", "29"),  # the failure tolerance was no higher before the promotion
     ],
 )
-def test_a_missing_link_that_costs_no_spare_stops_no_vote(pairs):
-    """It is a warning only."""
-    status = cluster(3, learner(), disconnected=apart(*pairs))
+def test_partition_that_keeps_failure_tolerance_only_warns(pairs):
+    status = cluster(3, learner(), disconnected=partitioned(*pairs))
     assert isinstance(evaluate_promote(status, context(NEW_ID)), Ready)
-    assert [check.verdict.kind for check in check_peer_connectivity(status)] == ["warn"] * len(pairs)
+    assert [(c.verdict.kind, c.verdict.code) for c in check_peer_connectivity(status)] == [
+        ("warn", Code.PEERS_DISCONNECTED)
+    ] * len(pairs)
 
 
-def test_a_learner_that_no_voter_can_dial_gets_no_vote():
-    """It dials them, so raft needs no more. But no snapshot would ever come to it. One voter is enough for that."""
-    undialled = (("1", NEW_ID), ("2", NEW_ID), ("3", NEW_ID))
-    verdict = evaluate_promote(cluster(3, learner(), disconnected=undialled), context(NEW_ID))
+def test_learner_that_no_voter_can_dial_is_not_promoted():
+    """
+    Raft works over the learner's outgoing connections, but a snapshot could never reach it.
+
+    One voter that can dial it is enough.
+    """
+    one_way = (("1", NEW_ID), ("2", NEW_ID), ("3", NEW_ID))
+    verdict = evaluate_promote(cluster(3, learner(), disconnected=one_way), context(NEW_ID))
     assert isinstance(verdict, Wait)
-    assert (verdict.stuck, "can't reach etcd-9 at http://" in verdict.message) == (True, True)
-    assert isinstance(evaluate_promote(cluster(3, learner(), disconnected=undialled[1:]), context(NEW_ID)), Ready)
+    assert (verdict.code, verdict.stuck) == (Code.PEERS_DISCONNECTED, True)
+    assert "cannot reach etcd-9 at its peer URL http://" in verdict.message
+    assert isinstance(evaluate_promote(cluster(3, learner(), disconnected=one_way[1:]), context(NEW_ID)), Ready)
 
 
-def test_a_dead_voter_is_the_reason_and_not_a_link():
-    """Where a vote waits for a voter, nobody is sent to the firewall, and the stall clock rests."""
-    status = cluster(3, learner(), down=["2", "3"], disconnected=apart("19"))
+def test_down_voter_is_not_reported_as_connectivity_problem():
+    """The operator is not sent to check the firewall, and the wait does not count as stuck."""
+    status = cluster(3, learner(), down=["2", "3"], disconnected=partitioned("19"))
     verdict = evaluate_promote(status, context(NEW_ID))
     assert isinstance(verdict, Wait)
-    assert not verdict.stuck
+    assert (verdict.code, verdict.stuck) == (Code.PROMOTION_UNSAFE, False)
 
 
-def test_the_voter_that_links_the_others_stays():
-    """Without it, the others can't agree, though all of them live."""
-    status = cluster(4, disconnected=apart("23", "24", "34"))
+def test_only_voter_connected_to_all_others_is_not_removed():
+    """The others are all running, but could not form a quorum without it."""
+    status = cluster(4, disconnected=partitioned("23", "24", "34"))
     verdict = evaluate_removal(status, context("1", Policy(min_voters=1)))
     assert isinstance(verdict, Refuse)
-    assert "etcd-2 and etcd-3 don't reach each other" in verdict.message
+    assert verdict.code == Failure.QUORUM_AT_RISK
+    assert "etcd-2 and etcd-3 cannot reach each other" in verdict.message
 
 
-def test_a_voter_whose_address_has_changed():
-    """It dials the others and looks healthy, while etcd takes no add. The cure is a command."""
+def test_changed_voter_address_suggests_member_update():
+    """The voter dials the others and appears healthy, but etcd rejects adds."""
     status = cluster(3, disconnected=(("1", "2"), ("3", "2")))
-    told = (
-        "etcd-1 and etcd-3 can't reach etcd-2 at http://10.0.0.2:2380, where it is listed: open that port or, if its "
-        "address has changed, `etcdctl member update 2 --peer-urls="
+    message = (
+        "etcd-1 and etcd-3 cannot reach etcd-2 at its peer URL http://10.0.0.2:2380 (open that port or, if the "
+        "member's address has changed, run `etcdctl member update 2 --peer-urls="
     )
-    assert describe_disconnected_peers(status) == (f"{told}URL`",)
-    # Where it answers clients elsewhere, that is its address.
+    assert describe_disconnected_peers(status) == (f"{message}URL`)",)
+    # A client URL on a different host reveals the new address.
     moved = replace(status.members[1], client_urls=("http://10.0.0.77:2379",))
     status = replace(status, members=(status.members[0], moved, status.members[2]))
-    assert describe_disconnected_peers(status) == (f"{told}http://10.0.0.77:2380`",)
-    old = {i: replace(own, version="3.5.9") for i, own in status.statuses.items()}  # it wants every voter
-    reason = f"etcd refuses an add while {told}http://10.0.0.77:2380`"
-    assert evaluate_add(replace(status, statuses=old), context()) == Wait(reason, stuck=True)
-
-
-def test_a_firewall_of_one_voter_is_no_new_address():
-    """The others still dial it where it is listed."""
-    status = cluster(3, disconnected=(("1", "2"),))
-    assert describe_disconnected_peers(status) == (
-        "etcd-1 can't reach etcd-2 at http://10.0.0.2:2380, where it is listed: open that port for them",
+    assert describe_disconnected_peers(status) == (f"{message}http://10.0.0.77:2380`)",)
+    old_statuses = {i: replace(member, version="3.5.9") for i, member in status.statuses.items()}  # requires all voters
+    reason = f"etcd will not add a member while {message}http://10.0.0.77:2380`)"
+    assert evaluate_add(replace(status, statuses=old_statuses), context()) == Wait(
+        reason, code=Code.PEERS_DISCONNECTED, stuck=True
     )
 
 
-def test_links_that_are_not_known_are_told_once():
-    """Such as with `--listen-client-http-urls`. They refuse nothing."""
+def test_one_blocked_voter_does_not_suggest_member_update():
+    """The other voters still reach the member at its peer URL."""
+    status = cluster(3, disconnected=(("1", "2"),))
+    assert describe_disconnected_peers(status) == (
+        "etcd-1 cannot reach etcd-2 at its peer URL http://10.0.0.2:2380 (open that port to etcd-1)",
+    )
+
+
+def test_unknown_connectivity_is_single_warning():
+    """This happens with `--listen-client-http-urls`, for example, and blocks nothing."""
     status = cluster(3, learner(), without_metrics=("1", "9"))
     assert isinstance(evaluate_promote(status, context(NEW_ID)), Ready)
-    told = "whom etcd-1, etcd-9 reaches is not known, because `/metrics` can't be read at the client URL"
-    assert [check.verdict.message for check in check_peer_connectivity(status)] == [told]
+    message = "cannot check the peer connectivity of etcd-1, etcd-9: `/metrics` is unavailable at the client URL"
+    assert [(c.verdict.code, c.verdict.message) for c in check_peer_connectivity(status)] == [
+        (Code.PEER_CONNECTIVITY_UNKNOWN, message)
+    ]
 
 
-def test_two_voters_are_no_reason_for_a_vote_without_links():
-    """The policy allows fewer voters. It does not ask for one that is of no use."""
-    status = cluster(3, learner(), disconnected=apart("29", "39"))
+def test_low_min_voters_does_not_allow_promoting_partitioned_learner():
+    status = cluster(3, learner(), disconnected=partitioned("29", "39"))
     assert isinstance(evaluate_promote(status, context(NEW_ID, Policy(min_voters=1))), Wait)

@@ -1,4 +1,4 @@
-"""How changes are compared, followed and read, without a server."""
+"""Tests for comparing, following and reading changes that need no Temporal server."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from temporalio.service import RPCError, RPCStatusCode
 from memberflow.cli.member_env import MemberEnvWriter
 from memberflow.client.change_status import _MEMBER_ENV_ADAPTER, _VIEW_ADAPTER
 from memberflow.client.errors import FAILED, UNAVAILABLE, USAGE, CommandError
-from memberflow.client.follow import describe_interruption, poll_interval
+from memberflow.client.follow import describe_interruption, describe_outage, poll_interval
 from memberflow.client.outcomes import parse_outcome
 from memberflow.client.runs import Run
 from memberflow.client.start import make_request, request_differences
@@ -19,93 +19,89 @@ from memberflow.messages.requests import JoinRequest, RemoveRequest, ReplaceRequ
 JOIN = {"cluster": "prod", "name": "n", "peer_urls": ["http://a:2380", "http://b:2380"], "requested_by": "alice"}
 
 
-def join(**more):
-    return make_request(JoinRequest, **{**JOIN, **more})
+def join(**overrides):
+    return make_request(JoinRequest, **{**JOIN, **overrides})
 
 
-# ---- the same request? ----
+# ---- Comparing requests ----
 
 
-def test_the_same_request_by_another_caller_is_no_other_request():
-    """Who asks, and the order of the peer URLs, make no difference."""
+def test_requester_and_peer_url_order_are_ignored_in_comparison():
     other = {**JOIN, "requested_by": "bob", "peer_urls": JOIN["peer_urls"][::-1]}
     assert request_differences(join(), other) == []
 
 
-@pytest.mark.parametrize("given", [True, False])
-def test_a_missing_member_is_no_difference_once_the_change_runs(given):
-    """Ansible asks for `--ignore-missing` as soon as the new member votes."""
-    first = make_request(ReplaceRequest, **JOIN, old="etcd-3", ignore_missing=given)
-    again = make_request(ReplaceRequest, **JOIN, old="etcd-3", ignore_missing=not given)
-    assert request_differences(again, first.model_dump(mode="json")) == []
+@pytest.mark.parametrize("ignore_missing", [True, False])
+def test_ignore_missing_is_ignored_in_comparison(ignore_missing):
+    """The Ansible module adds `--ignore-missing` as soon as the new member is a voter."""
+    first = make_request(ReplaceRequest, **JOIN, old="etcd-3", ignore_missing=ignore_missing)
+    repeated = make_request(ReplaceRequest, **JOIN, old="etcd-3", ignore_missing=not ignore_missing)
+    assert request_differences(repeated, first.model_dump(mode="json")) == []
 
 
 @pytest.mark.parametrize(
-    ("running", "told"),
+    ("running", "expected"),
     [
         ({"peer_urls": ["http://c:2380"]}, "peer_urls: http://c:2380 (yours: http://a:2380 http://b:2380)"),
         ({"from_the_future": True}, "from_the_future: on"),
         ({"name": 7}, "its request cannot be read"),
     ],
 )
-def test_a_different_request_is_named_by_its_difference(running, told):
-    """The equal fields would say nothing."""
-    assert request_differences(join(), {**JOIN, **running}) == [told]
+def test_only_differing_fields_are_reported(running, expected):
+    assert request_differences(join(), {**JOIN, **running}) == [expected]
 
 
-def test_a_flag_is_named_by_its_state():
-    """`--force` on a removal that was started without."""
-    asked = make_request(RemoveRequest, cluster="prod", member="n", force=True)
-    assert request_differences(asked, {"cluster": "prod", "member": "n"}) == ["force: off (yours: on)"]
+def test_differing_flag_is_reported_as_on_or_off():
+    request = make_request(RemoveRequest, cluster="prod", member="n", force=True)
+    assert request_differences(request, {"cluster": "prod", "member": "n"}) == ["force: off (yours: on)"]
 
 
-# ---- what newer versions send ----
+# ---- Payloads from newer versions ----
 
 
-def test_one_field_more_is_left_out():
-    """A newer worker's outcome, view and handover are read by this version."""
+def test_unknown_fields_from_newer_worker_are_ignored():
+    """This applies to the outcome, the view and the member env."""
     known = {"cluster": "prod", "member": "n", "outcome": "promoted", "workflow_id": "w", "run_id": "r"}
     assert Outcome.model_validate({**known, "mood": "fine"}).outcome == "promoted"
-    assert _VIEW_ADAPTER.validate_python({"what": "w", "stage": "sync", "mood": "fine"}).stage == "sync"
+    assert _VIEW_ADAPTER.validate_python({"summary": "w", "stage": "sync", "mood": "fine"}).stage == "sync"
     values = {"name": "n", "initial_cluster": "n=http://a:1", "initial_advertise_peer_urls": "http://a:1"}
     assert _MEMBER_ENV_ADAPTER.validate_python({**values, "mood": "fine"}).name == "n"
 
 
-def test_an_outcome_that_cannot_be_read_is_told_in_words():
-    """A kind of a newer version is no crash of this one, and nothing of it is lost."""
-    with pytest.raises(CommandError) as unread:
+def test_unknown_outcome_is_reported_as_command_error():
+    """An outcome from a newer version must not crash the client, and its value is shown."""
+    with pytest.raises(CommandError) as caught:
         parse_outcome({"cluster": "prod", "member": "n", "outcome": "moved", "workflow_id": "w", "run_id": "r"})
-    assert (unread.value.code, "moved" in unread.value.message) == (FAILED, True)
+    assert (caught.value.code, "moved" in caught.value.message) == (FAILED, True)
 
 
-@pytest.mark.parametrize(("number", "called"), [(1, "running"), (8, "paused"), (99, "status 99")])
-def test_a_status_of_a_newer_server_is_an_open_change(number, called):
-    """It is shown as Temporal calls it. Everything that is not closed is open."""
+@pytest.mark.parametrize(("number", "expected"), [(1, "running"), (8, "paused"), (99, "status 99")])
+def test_unknown_workflow_status_counts_as_open(number, expected):
     run = Run(WorkflowExecutionInfo(status=number))
-    assert (run.status, run.is_open) == (called, True)
+    assert (run.status, run.is_open) == (expected, True)
 
 
-# ---- following ----
+# ---- Following ----
 
 
-def test_following_a_waiting_change_costs_at_most_a_call_in_two_seconds():
-    """After the first minutes, however many calls a look takes. At first a person sees everything at once."""
-    assert [calls / poll_interval(300, calls) <= 0.5 for calls in (1, 2, 7)] == [True] * 3
+def test_long_wait_is_polled_at_most_once_per_two_seconds():
+    """The limit is on requests, however many each poll takes. Polling is faster at first, for interactive use."""
+    assert [requests / poll_interval(300, requests) <= 0.5 for requests in (1, 2, 7)] == [True] * 3
     assert poll_interval(1, 2) < 0.5
 
 
-def test_a_server_that_is_away_is_given_up_in_the_end():
-    """A short silence is not mentioned, a longer one is, and after a minute following ends."""
-    away = RPCError("no route", RPCStatusCode.UNAVAILABLE, b"")
-    assert describe_interruption(away, 1) == ""
-    assert "out of reach" in describe_interruption(away, 10)
-    with pytest.raises(CommandError) as given_up:
-        describe_interruption(away, 61)
-    assert given_up.value.code == UNAVAILABLE
+def test_following_gives_up_after_long_temporal_outage():
+    """A short outage is not reported, a longer one is, and following stops after a minute."""
+    outage = RPCError("no route", RPCStatusCode.UNAVAILABLE, b"")
+    assert describe_interruption(outage, 1) == ""
+    assert describe_interruption(outage, 10) == f"{describe_outage(outage)} (retrying)"
+    with pytest.raises(CommandError) as caught:
+        describe_interruption(outage, 61)
+    assert caught.value.code == UNAVAILABLE
 
 
-def test_a_file_that_cannot_be_written_is_named_before_anything_starts(tmp_path):
-    """After the add it would be too late."""
-    with pytest.raises(CommandError) as refused:
+def test_unwritable_env_file_is_rejected_up_front(tmp_path):
+    """It would be too late once the learner has been added."""
+    with pytest.raises(CommandError) as caught:
         MemberEnvWriter({"a": tmp_path / "none" / "a.env"})
-    assert (refused.value.code, "no such directory" in refused.value.message) == (USAGE, True)
+    assert (caught.value.code, "no such directory" in caught.value.message) == (USAGE, True)

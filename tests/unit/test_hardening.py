@@ -1,4 +1,4 @@
-"""The files in deploy/ give a worker no more rights than it needs. They are read, not run."""
+"""Static checks that the files in deploy/ give a worker no more privileges than it needs."""
 
 from __future__ import annotations
 
@@ -32,15 +32,14 @@ def service():
 # ---- systemd ----
 
 
-def test_the_unit_gives_the_worker_no_rights():
-    """No capability, no new privilege, a read-only system, no home, calls of the native architecture alone."""
+def test_systemd_unit_drops_all_privileges():
     unit = service()
     assert unit["CapabilityBoundingSet"] == ""
     assert unit["ProtectSystem"] == "strict"
     assert unit["SystemCallFilter"] == "@system-service"
     assert unit["SystemCallArchitectures"] == "native"
-    yes = {key for key, value in unit.items() if value == "yes"}
-    assert yes >= {
+    enabled = {key for key, value in unit.items() if value == "yes"}
+    assert enabled >= {
         "NoNewPrivileges",
         "PrivateDevices",
         "PrivateTmp",
@@ -50,39 +49,40 @@ def test_the_unit_gives_the_worker_no_rights():
     }
 
 
-def test_the_unit_hides_temporals_key_from_other_programs_of_its_user():
-    """systemd reads the file as root and shows it to this unit alone; the worker finds it by its variable."""
+def test_systemd_unit_loads_temporal_config_as_credential():
+    """
+    systemd reads the file as root and exposes it only to this unit, which hides the API key from the user's other
+    processes.
+    """
     unit = service()
     name, path = unit["LoadCredential"].split(":")
     assert f"TEMPORAL_CONFIG_FILE=/run/credentials/%n/{name}" in unit["Environment"]
     assert Path(path).parent == Path("/etc/memberflow")
 
 
-def test_the_unit_lets_a_worker_open_many_files():
-    """The usual 1024 are gone with some 250 clusters."""
+def test_systemd_unit_raises_open_file_limit():
+    """The default of 1024 is exhausted at about 250 clusters."""
     assert int(service()["LimitNOFILE"]) >= 65536
 
 
 # ---- Kubernetes ----
 
 
-def test_a_drain_leaves_a_worker():
-    """The budget covers the deployment's pods and keeps one of its replicas, unless none of them is ready."""
+def test_disruption_budget_keeps_one_worker():
+    """A drain can still evict pods that are not ready."""
     budget = KUBERNETES["PodDisruptionBudget"]["spec"]
     assert budget["selector"]["matchLabels"].items() <= LABELS.items()
     assert 1 <= budget["minAvailable"] < DEPLOYMENT["spec"]["replicas"]
     assert budget["unhealthyPodEvictionPolicy"] == "AlwaysAllow"
 
 
-def test_the_workers_are_spread_over_machines():
-    """The constraint counts the deployment's own pods."""
+def test_workers_are_spread_across_nodes():
     (spread,) = POD["spec"]["topologySpreadConstraints"]
     assert spread["topologyKey"] == "kubernetes.io/hostname"
     assert spread["labelSelector"]["matchLabels"].items() <= LABELS.items()
 
 
-def test_only_prometheus_connects_to_a_worker():
-    """The policy covers the deployment's pods, and lets one namespace reach the port of the metrics."""
+def test_network_policy_allows_ingress_only_from_prometheus():
     policy = KUBERNETES["NetworkPolicy"]["spec"]
     assert policy["podSelector"]["matchLabels"].items() <= LABELS.items()
     assert set(policy["policyTypes"]) == {"Ingress", "Egress"}
@@ -92,8 +92,8 @@ def test_only_prometheus_connects_to_a_worker():
     assert rule["ports"] == [{"port": container["ports"][0]["containerPort"], "protocol": "TCP"}]
 
 
-def test_a_worker_reaches_etcd_temporal_and_the_name_service_alone():
-    """The endpoints of the clusters file are within the policy's addresses and ports; the ports are few."""
+def test_network_policy_allows_egress_only_to_etcd_temporal_and_dns():
+    """The endpoints in the example clusters file must be within the allowed addresses and ports."""
     rules = KUBERNETES["NetworkPolicy"]["spec"]["egress"]
     ports = {port["port"] for rule in rules for port in rule["ports"]}
     assert ports == {53, 2379, 2380, 7233}
@@ -104,8 +104,7 @@ def test_a_worker_reaches_etcd_temporal_and_the_name_service_alone():
         assert url.port in ports
 
 
-def test_the_container_has_no_rights():
-    """Not root, no capability, a read-only file system, no token of Kubernetes, the default filter of calls."""
+def test_container_drops_all_privileges():
     (container,) = POD["spec"]["containers"]
     assert container["securityContext"] == {
         "allowPrivilegeEscalation": False,
@@ -118,11 +117,10 @@ def test_the_container_has_no_rights():
     assert container["resources"]["limits"]["memory"]
 
 
-# ---- images ----
+# ---- Images ----
 
 
-def test_no_image_is_the_latest_one():
-    """Every image has a version or a digest: what was tested is what is run."""
+def test_every_image_has_version_or_digest():
     built = {"memberflow"}
     images = {service["image"] for service in COMPOSE["services"].values()} - built
     images |= {container["image"] for container in POD["spec"]["containers"]}
@@ -132,20 +130,20 @@ def test_no_image_is_the_latest_one():
         assert re.search(r"@sha256:[0-9a-f]{64}$|:v?\d+(\.\d+)+(-\w+)?$", image), image
 
 
-# ---- dependencies ----
+# ---- Dependencies ----
 
 
-def test_no_dependency_is_younger_than_a_week_when_it_is_locked():
-    """A release that an attacker made is usually found by then; `uv lock` takes the rule from pyproject.toml."""
+def test_locked_dependencies_are_at_least_a_week_old():
+    """A malicious release is usually discovered within a week. `uv lock` reads the rule from pyproject.toml."""
     assert tomllib.loads((ROOT / "pyproject.toml").read_text())["tool"]["uv"]["exclude-newer"] == "7 days"
     assert LOCK["options"]["exclude-newer-span"] == "P7D"
 
 
-def test_everything_that_is_installed_has_a_hash():
-    """The dependencies in the lock, and the tools that install, build and pack."""
-    others = [package for package in LOCK["package"] if "registry" in package["source"]]
-    assert others
-    for package in others:
+def test_every_installed_package_has_hash():
+    """This covers the locked dependencies and the install, build and packaging tools."""
+    third_party = [package for package in LOCK["package"] if "registry" in package["source"]]
+    assert third_party
+    for package in third_party:
         files = [*package.get("wheels", []), *([package["sdist"]] if "sdist" in package else [])]
         assert files, package["name"]
         assert all(file["hash"].startswith("sha256:") for file in files), package["name"]
@@ -157,19 +155,19 @@ def test_everything_that_is_installed_has_a_hash():
 
 
 def images():
-    """Every image of others that a file in deploy/ names."""
+    """Yield every image that a file in deploy/ refers to."""
     dockerfile = (DEPLOY / "Dockerfile").read_text()
     default = dict(re.findall(r"^ARG (\w+)=(\S+)", dockerfile, re.MULTILINE))
     for name in re.findall(r"^FROM (\S+)|--from=(\S+)", dockerfile, re.MULTILINE):
         image = "".join(name)
-        yield re.sub(r"\$\{(\w+)\}", lambda found: default[found[1]], image)
+        yield re.sub(r"\$\{(\w+)\}", lambda match: default[match[1]], image)
     for path in [*DEPLOY.rglob("*.y*ml"), *DEPLOY.rglob("*.tf")]:
         yield from re.findall(r"^\s*-?\s*image\s*[:=]\s*\"?([^\s\"]+)", path.read_text(), re.MULTILINE)
 
 
-def test_every_image_of_others_is_pinned_by_digest():
-    """A tag can be moved to another image at any time. Our own image has no digest before it is built."""
-    named = [image for image in images() if image != "build" and not re.fullmatch(r"memberflow(:[\d.]+)?", image)]
-    assert len(named) >= 3
-    for image in named:
+def test_third_party_images_are_pinned_by_digest():
+    """A tag can be moved at any time. Our own image has no digest until it is built."""
+    third_party = [image for image in images() if image != "build" and not re.fullmatch(r"memberflow(:[\d.]+)?", image)]
+    assert len(third_party) >= 3
+    for image in third_party:
         assert re.fullmatch(r"[\w./-]+:[\w.-]+@sha256:[0-9a-f]{64}", image), image

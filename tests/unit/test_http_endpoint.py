@@ -1,4 +1,4 @@
-"""Clients that are silent or many hold little of a worker's endpoint, and nothing of the worker."""
+"""Tests for the worker's HTTP endpoint, including its limits on idle and concurrent clients."""
 
 from __future__ import annotations
 
@@ -10,16 +10,16 @@ from memberflow.monitoring import endpoint
 from memberflow.monitoring.endpoint import serve_http
 
 
-async def fine():
+async def healthy():
     return "ok\n", True
 
 
 async def broken():
-    raise KeyError("a slip")
+    raise KeyError("a bug")
 
 
 async def get(port, path):
-    """The status line's code and the body."""
+    """Return the status code and the body of a GET request."""
     reader, writer = await asyncio.open_connection("127.0.0.1", port)
     writer.write(f"GET {path} HTTP/1.1\r\nHost: x\r\n\r\n".encode())
     head, _, body = (await reader.read()).partition(b"\r\n\r\n")
@@ -27,46 +27,45 @@ async def get(port, path):
     return int(head.split()[1]), body.decode()
 
 
-async def test_each_path_has_its_answer():
-    """A slip in a probe is an answer, too."""
+async def test_paths_are_routed_to_handlers():
+    """A handler that raises results in a 503 response."""
     port = free_port()
-    async with serve_http(("127.0.0.1", port), {"/healthz": fine, "/metrics": broken}):
+    async with serve_http(("127.0.0.1", port), {"/healthz": healthy, "/metrics": broken}):
         assert await get(port, "/healthz?verbose") == (200, "ok\n")
-        assert await get(port, "/metrics") == (503, "no answer: KeyError\n")
-        assert await get(port, "/") == (404, "there are /healthz, /metrics\n")
+        assert await get(port, "/metrics") == (503, "internal error: KeyError\n")
+        assert await get(port, "/") == (404, "not found; available paths: /healthz, /metrics\n")
 
 
-async def test_silent_clients_keep_no_other_from_its_answer(monkeypatch):
-    """The one that came first makes room."""
+async def test_idle_clients_do_not_block_new_clients(monkeypatch):
+    """The oldest connection is closed to make room."""
     monkeypatch.setattr(endpoint, "_MAX_CLIENTS", 3)
     port = free_port()
-    async with serve_http(("127.0.0.1", port), {"/healthz": fine}), AsyncExitStack() as stack:
-        silent = []
+    async with serve_http(("127.0.0.1", port), {"/healthz": healthy}), AsyncExitStack() as stack:
+        idle_readers = []
         for _ in range(4):
             reader, writer = await asyncio.open_connection("127.0.0.1", port)
             stack.callback(writer.close)
-            silent.append(reader)
+            idle_readers.append(reader)
         assert await asyncio.wait_for(get(port, "/healthz"), 5) == (200, "ok\n")
 
 
-async def test_a_burst_of_clients_keeps_few_connections(monkeypatch):
+async def test_connection_burst_is_capped(monkeypatch):
     monkeypatch.setattr(endpoint, "_MAX_CLIENTS", 3)
     port = free_port()
-    async with serve_http(("127.0.0.1", port), {"/healthz": fine}), AsyncExitStack() as stack:
+    async with serve_http(("127.0.0.1", port), {"/healthz": healthy}), AsyncExitStack() as stack:
         burst = await asyncio.gather(*(asyncio.open_connection("127.0.0.1", port) for _ in range(20)))
-        ends = []
+        reads = []
         for reader, writer in burst:
             stack.callback(writer.close)
-            ends.append(asyncio.create_task(reader.read()))
-        done, _ = await asyncio.wait(ends, timeout=2)
+            reads.append(asyncio.create_task(reader.read()))
+        done, _ = await asyncio.wait(reads, timeout=2)
         assert len(done) == 17
 
 
-async def test_a_client_that_says_nothing_is_left(monkeypatch):
-    """However many bytes came."""
+async def test_incomplete_request_times_out(monkeypatch):
     monkeypatch.setattr(endpoint, "_REQUEST_TIMEOUT", 0.1)
     port = free_port()
-    async with serve_http(("127.0.0.1", port), {"/healthz": fine}):
+    async with serve_http(("127.0.0.1", port), {"/healthz": healthy}):
         reader, writer = await asyncio.open_connection("127.0.0.1", port)
         writer.write(b"GET /healthz HTTP/1.1\r\nHost: x\r\n")
         assert await asyncio.wait_for(reader.read(), 5) == b""

@@ -1,4 +1,4 @@
-"""Bugs of etcd by version: on both sides of each release that brought or mended one."""
+"""Tests for known etcd bugs, on both sides of each release that introduced or fixed one."""
 
 from __future__ import annotations
 
@@ -6,23 +6,21 @@ import pytest
 
 from memberflow.membership.checks import known_bugs_in
 
-MEMBER_UPDATE, COME_BACK, UNSTARTED, INCONSISTENT, DEFRAGMENT, PERMISSIONS = (
-    *(
-        "`member update` turns a learner",
-        "removed members may come back",
-        "a learner that never started",
-    ),
-    *("data may become inconsistent", "defragmenting while a learner syncs", "CVE-2026-33413"),
-)
+MEMBER_UPDATE = "`member update` causes a learner to be listed as a voter"
+ZOMBIES = "removed members may reappear"
+UNSTARTED = "a learner that never started"
+INCONSISTENT = "data may become inconsistent"
+DEFRAGMENT = "defragmenting while a learner syncs"
+PERMISSIONS = "CVE-2026-33413"
 BUGS = {
-    "3.5.0": [MEMBER_UPDATE, COME_BACK, UNSTARTED, INCONSISTENT, DEFRAGMENT, PERMISSIONS],
-    "3.5.1": [MEMBER_UPDATE, COME_BACK, UNSTARTED, INCONSISTENT, DEFRAGMENT, PERMISSIONS],
-    "3.5.5": [MEMBER_UPDATE, COME_BACK, UNSTARTED, INCONSISTENT, DEFRAGMENT, PERMISSIONS],
-    "3.5.6": [MEMBER_UPDATE, COME_BACK, UNSTARTED, DEFRAGMENT, PERMISSIONS],
-    "3.5.7": [MEMBER_UPDATE, COME_BACK, DEFRAGMENT, PERMISSIONS],
-    "3.5.22": [MEMBER_UPDATE, COME_BACK, DEFRAGMENT, PERMISSIONS],
-    "3.5.23": [MEMBER_UPDATE, COME_BACK, PERMISSIONS],
-    "3.5.24": [MEMBER_UPDATE, COME_BACK, PERMISSIONS],
+    "3.5.0": [MEMBER_UPDATE, ZOMBIES, UNSTARTED, INCONSISTENT, DEFRAGMENT, PERMISSIONS],
+    "3.5.1": [MEMBER_UPDATE, ZOMBIES, UNSTARTED, INCONSISTENT, DEFRAGMENT, PERMISSIONS],
+    "3.5.5": [MEMBER_UPDATE, ZOMBIES, UNSTARTED, INCONSISTENT, DEFRAGMENT, PERMISSIONS],
+    "3.5.6": [MEMBER_UPDATE, ZOMBIES, UNSTARTED, DEFRAGMENT, PERMISSIONS],
+    "3.5.7": [MEMBER_UPDATE, ZOMBIES, DEFRAGMENT, PERMISSIONS],
+    "3.5.22": [MEMBER_UPDATE, ZOMBIES, DEFRAGMENT, PERMISSIONS],
+    "3.5.23": [MEMBER_UPDATE, ZOMBIES, PERMISSIONS],
+    "3.5.24": [MEMBER_UPDATE, ZOMBIES, PERMISSIONS],
     "3.5.26": [MEMBER_UPDATE, PERMISSIONS],
     "3.5.27": [MEMBER_UPDATE, PERMISSIONS],
     "3.5.28": [MEMBER_UPDATE],
@@ -40,8 +38,7 @@ BUGS = {
 
 
 @pytest.mark.parametrize("version", BUGS)
-def test_the_bugs_of_a_version(version):
-    """Those that bear on membership changes, and no others."""
-    found = known_bugs_in(version)
-    assert len(BUGS[version]) == len(found)
-    assert all(start in text for start, text in zip(BUGS[version], found, strict=True))
+def test_known_bugs_by_version(version):
+    bugs = known_bugs_in(version)
+    assert len(BUGS[version]) == len(bugs)
+    assert all(fragment in text for fragment, text in zip(BUGS[version], bugs, strict=True))

@@ -1,4 +1,4 @@
-"""What an act does before its one call: the token, the look, the question; and what it says when one of them fails."""
+"""Tests for the steps that precede a mutation's request, and for the result if one of them fails."""
 
 from __future__ import annotations
 
@@ -16,12 +16,12 @@ from support.fake_etcd.cluster import CLUSTER_ID, FakeCluster
 from support.fake_etcd.etcd import FakeEtcd
 
 
-class Told(FakeEtcd):
-    """Notes what it is asked for, in order; what it is told to, it raises instead."""
+class RecordingEtcd(FakeEtcd):
+    """A fake etcd that records its calls in order, and raises the error given for a call, if any."""
 
     def __init__(self, **raises):
         super().__init__(FakeCluster(3))
-        self.asked = []
+        self.calls = []
         self._raises = raises
 
     def connect(self, name):
@@ -36,77 +36,77 @@ class Told(FakeEtcd):
     def allow(self, name):
         return Allow()
 
-    def _note(self, what):
-        self.asked.append(what)
-        if error := self._raises.get(what):
+    def _record(self, call):
+        self.calls.append(call)
+        if error := self._raises.get(call):
             raise error
 
     def authenticate(self, avoid=()):
         assert avoid == ("a-url",)
-        self._note("authenticate")
+        self._record("authenticate")
 
-    def check_status(self, avoid=(), *scope, **more):
-        self._note("look")
-        return super().check_status(avoid, *scope, **more)
+    def check_status(self, avoid=(), *scope, **kwargs):
+        self._record("check_status")
+        return super().check_status(avoid, *scope, **kwargs)
 
     def add_learner(self, peer_urls, deadline):
-        self._note("add")
+        self._record("add")
         return super().add_learner(peer_urls, deadline)
 
 
-class Granting:
-    """Temporal, as far as an act asks it: it may send."""
+class StubTemporal:
+    """A Temporal client that always permits the mutation to send its request."""
 
     def __init__(self, etcd):
         self._etcd = etcd
 
-    def call(self, answer):
-        return answer
+    def call(self, value):
+        return value
 
     def reason_not_to_send(self, cluster, sent_to):
         assert sent_to == self._etcd.cluster.leader
-        self._etcd._note("ask")
+        self._etcd._record("check_lock")
         return "", False
 
 
 def add(etcd):
     context = StepContext("prod", CLUSTER_ID, "etcd-4", Policy(), ("http://etcd-4:2380",), avoid=("a-url",))
     environment = activity_environment("add_learner")
-    # The step of an act is its own, whatever an order says.
-    order = StepInput("remove", context)
-    return environment.run(Mutations(etcd, Granting(etcd)).activities()[0], order)
+    # The step is taken from the activity type, not from the input.
+    step_input = StepInput("remove", context)
+    return environment.run(Mutations(etcd, StubTemporal(etcd)).activities()[0], step_input)
 
 
-def test_a_token_is_asked_for_before_anything_is_checked():
-    """So that nothing comes between the last check and the call."""
-    etcd = Told()
+def test_authentication_precedes_status_check():
+    """Nothing may delay the request after the last check."""
+    etcd = RecordingEtcd()
     assert add(etcd).applied == "yes"
-    assert etcd.asked == ["authenticate", "look", "ask", "add", "look"]
+    assert etcd.calls == ["authenticate", "check_status", "check_lock", "add", "check_status"]
 
 
 ERRORS = [EtcdError(Kind.AuthFailed, "wrong password"), OSError("no such file"), KeyError("a bug")]
 
 
-@pytest.mark.parametrize("step", ["authenticate", "look", "ask"])
+@pytest.mark.parametrize("step", ["authenticate", "check_status", "check_lock"])
 @pytest.mark.parametrize("error", ERRORS)
-def test_whatever_fails_before_the_call_means_that_nothing_was_sent(step, error):
-    """Also what nobody foresaw: its type is told, and nobody has to find out whether the call was applied."""
-    etcd = Told(**{step: error})
-    report = add(etcd)
-    assert (report.sent, report.applied, report.reason.code) == (False, "no", "NotSent")
-    assert type(error).__name__ in report.reason.message
-    assert etcd.asked[-1] == step
+def test_any_failure_before_request_is_reported_as_not_sent(step, error):
+    """This includes unexpected errors, so the workflow never has to find out whether the request was applied."""
+    etcd = RecordingEtcd(**{step: error})
+    result = add(etcd)
+    assert (result.sent, result.applied, result.reason.code) == (False, "no", "NotSent")
+    assert type(error).__name__ in result.reason.message
+    assert etcd.calls[-1] == step
 
 
-def test_files_that_cannot_be_used_send_nothing():
-    """A leader that is not looked at is connected to by the call itself."""
-    report = add(Told(add=InvalidConfiguration("ca /a: no PEM")))
-    assert (report.sent, report.reason.message) == (False, "ca /a: no PEM")
+def test_unusable_credentials_are_reported_as_not_sent():
+    """If the status check avoids the leader, the request itself opens the first connection to it."""
+    result = add(RecordingEtcd(add=InvalidConfiguration("ca /a: no PEM")))
+    assert (result.sent, result.reason.message) == (False, "ca /a: no PEM")
 
 
-def test_a_report_names_the_member_that_was_sent_the_call():
-    """Its answer may be lost with it, and it alone knows then whether the effect still comes."""
-    etcd = Told(add=EtcdError(Kind.DeadlineExceeded, "Deadline Exceeded", "DEADLINE_EXCEEDED"))
-    report = add(etcd)
-    assert (report.applied, report.sent_to) == ("maybe", etcd.cluster.leader)
-    assert not add(Told(look=ClusterUnreachable("nobody answers"))).sent_to
+def test_result_names_recipient_of_request():
+    """If the response is lost, only the recipient determines whether the request can still take effect."""
+    etcd = RecordingEtcd(add=EtcdError(Kind.DeadlineExceeded, "Deadline Exceeded", "DEADLINE_EXCEEDED"))
+    result = add(etcd)
+    assert (result.applied, result.sent_to) == ("maybe", etcd.cluster.leader)
+    assert not add(RecordingEtcd(check_status=ClusterUnreachable("no member responds"))).sent_to

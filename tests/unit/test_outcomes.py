@@ -1,4 +1,4 @@
-"""Outcomes are read across versions."""
+"""Tests for reading outcomes across versions."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from memberflow.messages.outcomes import Outcome
 KNOWN = {"cluster": "prod", "member": "etcd-4", "outcome": "promoted", "workflow_id": "w", "run_id": "r"}
 
 
-def test_an_outcome_of_a_later_version_can_be_read():
-    """One field more is no failure of a change that went through."""
-    later = Outcome.model_validate({**KNOWN, "one_field_more": 1})
-    assert later == Outcome.model_validate(KNOWN)
+def test_outcome_with_unknown_field_can_be_read():
+    """A new field must not turn a successful change into a failure."""
+    newer = Outcome.model_validate({**KNOWN, "one_field_more": 1})
+    assert newer == Outcome.model_validate(KNOWN)

@@ -1,4 +1,4 @@
-"""The tests' own judgement of what overlaps: a test that can't fail proves nothing."""
+"""Tests for the `no_overlap` postcondition, to prove that it can fail."""
 
 from __future__ import annotations
 
@@ -10,32 +10,33 @@ from support.harness.relay import RecordedRequest
 A, B = ("http://a:1", "aa"), ("http://b:1", "bb")
 
 
-def made(*calls, lasts=0.5):
-    """Calls one second apart: what was sent, of which member, and what etcd said."""
-    found = []
-    for at, (what, (url, member_id), *code) in enumerate(calls):
-        subject = url if what == "Add" else member_id
-        known = member_id if what != "Add" or not code else ""
-        found.append(RecordedRequest(f"Member{what}", at, ended=at + lasts, subject=subject, member_id=known))
-    return found
+def recorded(*requests, duration=0.5):
+    """Return requests one second apart, from (method, member) pairs with an optional error code."""
+    result = []
+    for sent_at, (method, (url, member_id), *code) in enumerate(requests):
+        subject = url if method == "Add" else member_id
+        known_id = member_id if method != "Add" or not code else ""
+        result.append(
+            RecordedRequest(f"Member{method}", sent_at, ended=sent_at + duration, subject=subject, member_id=known_id)
+        )
+    return result
 
 
-def test_one_after_the_other():
-    """An add that is refused is its member's as well; the order of the list doesn't matter."""
-    calls = made(("Add", A, "UNAVAILABLE"), ("Add", A), ("Promote", A), ("Add", B), ("Remove", B))
-    assert no_overlap(calls[::-1])
+def test_sequential_changes_do_not_overlap():
+    """A rejected add is attributed to its member too, and the order of the list does not matter."""
+    requests = recorded(("Add", A, "UNAVAILABLE"), ("Add", A), ("Promote", A), ("Add", B), ("Remove", B))
+    assert no_overlap(requests[::-1])
 
 
 @pytest.mark.parametrize(
-    "calls",
+    "requests",
     [
-        made(("Add", A), ("Add", B), ("Promote", A)),
-        made(("Add", A), ("Add", B, "UNAVAILABLE"), ("Promote", A), ("Add", B)),
-        made(("Add", A), ("Promote", A), ("Add", B), ("Promote", B), ("Remove", A)),
-        made(("Add", A), ("Promote", A), lasts=1.5),
+        recorded(("Add", A), ("Add", B), ("Promote", A)),
+        recorded(("Add", A), ("Add", B, "UNAVAILABLE"), ("Promote", A), ("Add", B)),
+        recorded(("Add", A), ("Promote", A), ("Add", B), ("Promote", B), ("Remove", A)),
+        recorded(("Add", A), ("Promote", A), duration=1.5),
     ],
-    ids=["interleaved", "an attempt in between", "back to an earlier one", "at the same time"],
+    ids=["interleaved", "rejected add in between", "earlier member revisited", "simultaneous requests"],
 )
-def test_overlaps(calls):
-    """Two changes under way at once, in whichever way."""
-    assert not no_overlap(calls)
+def test_concurrent_changes_are_detected(requests):
+    assert not no_overlap(requests)

@@ -1,4 +1,4 @@
-"""The preflight of a replace: which half comes first and why, and what is refused before anything is done."""
+"""Tests for the preflight checks of a replacement, including the choice of its order."""
 
 from __future__ import annotations
 
@@ -18,6 +18,7 @@ from status_builders import (
 )
 
 from memberflow.membership.checks import first_refusal
+from memberflow.membership.codes import Code
 from memberflow.membership.join_rules import evaluate_add
 from memberflow.membership.model import Alarm
 from memberflow.membership.policy import Policy
@@ -29,99 +30,106 @@ LEARNER = learner("old", "8", "http://10.0.0.8:2380")
 NEW_VOTER = replace(learner(), is_learner=False)
 
 
-def old_of(status, request):
-    """The member that leaves, None where it has left."""
+def find_old_member(status, request):
+    """Return the old member, or None if it has already been removed."""
     return next(iter(find_members(status, request.old)), None)
 
 
-HEALTHY = ("add-first", "the old member is healthy, so the spare never shrinks")
-DOWN = ("remove-first", "the old member is down, and etcd may refuse an add while a voter is down")
-SLOT = ("remove-first", "the old member is a learner and takes the learner slot")
-SAME = ("remove-first", "the new member has the old one's name or peer URL")
-FORWARD = ("add-first", "the new member is a voter already")
-ADD_ASKED, REMOVE_ASKED = (("add-first", "asked for with --order"), ("remove-first", "asked for with --order"))
-MAY_LIVE = "etcd-3 (3) may live: it does not answer, and whether the leader hears it is not known"
-UNCLEAR = (
-    "add-first",
-    f"{MAY_LIVE}, so it is not removed first (if you know that it is dead: `--order remove-first --force`)",
+HEALTHY = ("add-first", "the old member is healthy, and this order preserves the failure tolerance")
+DOWN = ("remove-first", "the old member is down, which may prevent etcd from adding a member")
+SLOT = ("remove-first", "the old member is a learner and occupies the learner slot")
+SAME = ("remove-first", "the new member reuses the old member's name or peer URL")
+ALREADY_VOTER = ("add-first", "the new member is already a voter")
+ADD_REQUESTED, REMOVE_REQUESTED = (
+    ("add-first", "it was requested with --order"),
+    ("remove-first", "it was requested with --order"),
 )
+UNKNOWN = ("add-first", "etcd-3 (3) may still be running (it is unresponsive, but the leader may be able to reach it)")
 ORDERS = {
-    "a healthy member": (cluster(3), replace_request(), HEALTHY),
-    "the leader": (cluster(3, leader="3"), replace_request(), HEALTHY),
-    "a dead member": (cluster(3, down=("3",)), replace_request(), DOWN),
-    "a member that follows nobody": (
+    "healthy member": (cluster(3), replace_request(), HEALTHY),
+    "leader": (cluster(3, leader="3"), replace_request(), HEALTHY),
+    "down member": (cluster(3, down=("3",)), replace_request(), DOWN),
+    "member without leader": (
         cluster(3, statuses={"1": member_status("1"), "2": member_status("2"), "3": member_status("3", leader="")}),
         replace_request(),
         DOWN,
     ),
-    "a member that only this worker cannot reach": (
+    "member up via leader": (
         cluster(3, down=("3",), up_via_leader=("3",)),
         replace_request(),
         HEALTHY,
     ),
-    "a member of which nothing is known": (cluster(3, down=("3",), unknown_voters=("3",)), replace_request(), UNCLEAR),
-    "a healthy member beside a dead one": (cluster(3, down=("2",)), replace_request(), HEALTHY),
-    "a learner": (cluster(3, LEARNER), replace_request("old"), SLOT),
-    "a learner, add-first asked for": (cluster(3, LEARNER), replace_request("old", order="add-first"), SLOT),
-    "a wiped one: same name": (cluster(3), replace_request("3", "etcd-3"), SAME),
-    "a wiped one: same peer URL": (cluster(3), replace_request("3", url=OLD_URL), SAME),
-    "a wiped one, add-first asked for": (cluster(3), replace_request("3", "etcd-3", OLD_URL, order="add-first"), SAME),
-    "the new one is a voter already": (cluster(3, NEW_VOTER, down=("3",)), replace_request(), FORWARD),
-    "the new one is a voter, remove-first asked for": (
+    "member in unknown state": (cluster(3, down=("3",), unknown_voters=("3",)), replace_request(), UNKNOWN),
+    "healthy member while another is down": (cluster(3, down=("2",)), replace_request(), HEALTHY),
+    "learner": (cluster(3, LEARNER), replace_request("old"), SLOT),
+    "learner, add-first requested": (cluster(3, LEARNER), replace_request("old", order="add-first"), SLOT),
+    "wiped member, same name": (cluster(3), replace_request("3", "etcd-3"), SAME),
+    "wiped member, same peer URL": (cluster(3), replace_request("3", url=OLD_URL), SAME),
+    "wiped member, add-first requested": (cluster(3), replace_request("3", "etcd-3", OLD_URL, order="add-first"), SAME),
+    "new member already a voter": (cluster(3, NEW_VOTER, down=("3",)), replace_request(), ALREADY_VOTER),
+    "new member already a voter, remove-first requested": (
         cluster(3, NEW_VOTER),
         replace_request(order="remove-first"),
-        FORWARD,
+        ALREADY_VOTER,
     ),
-    "the new one is a learner still": (cluster(3, learner()), replace_request(), HEALTHY),
-    "add-first asked for": (cluster(3, down=("3",)), replace_request(order="add-first"), ADD_ASKED),
-    "remove-first asked for": (cluster(3), replace_request(order="remove-first"), REMOVE_ASKED),
-    "the old one is gone": (
+    "new member still a learner": (cluster(3, learner()), replace_request(), HEALTHY),
+    "add-first requested": (cluster(3, down=("3",)), replace_request(order="add-first"), ADD_REQUESTED),
+    "remove-first requested": (cluster(3), replace_request(order="remove-first"), REMOVE_REQUESTED),
+    "old member already removed": (
         cluster(2),
         replace_request(ignore_missing=True),
-        ("add-first", "the old member is gone already"),
+        ("add-first", "the old member has already been removed"),
     ),
 }
 
 
 @pytest.mark.parametrize("case", ORDERS)
-def test_order(case):
-    """Which half comes first, and why? The plan says it in the same words."""
+def test_choose_order(case):
+    """The preflight check reports the same order and reason."""
     status, request, expected = ORDERS[case]
-    first = choose_order(status, old_of(status, request), request)
-    assert expected == (first.order, first.reason)
-    told = [c.verdict.message for c in replace_checks(status, request) if c.name == "order" and c.verdict.kind == "ok"]
-    assert set(told) <= {f"{first.order}: {first.reason}"}
+    ordering = choose_order(status, find_old_member(status, request), request)
+    assert expected == (ordering.order, ordering.reason)
+    messages = [
+        c.verdict.message for c in replace_checks(status, request) if c.name == "order" and c.verdict.kind == "ok"
+    ]
+    assert set(messages) <= {f"{ordering.order}, because {ordering.reason}"}
+
+
+def test_unknown_old_member_state_is_warning_with_override_hint():
+    warning = verdict_named("order", replace_checks(cluster(3, down=("3",), unknown_voters=("3",))))
+    assert (warning.kind, warning.code) == ("warn", Code.OLD_MEMBER_STATE_UNKNOWN)
+    assert warning.message == f"add-first, because {UNKNOWN[1]}"
+    assert "`--order remove-first --force`" in warning.hint
 
 
 IMPOSSIBLE = {
     "same name": (cluster(3), replace_request("3", "etcd-3", order="add-first"), SAME),
     "same peer URL": (cluster(3), replace_request("3", url=OLD_URL, order="add-first"), SAME),
-    "the learner slot": (cluster(3, LEARNER), replace_request("old", order="add-first"), SLOT),
+    "old member occupies learner slot": (cluster(3, LEARNER), replace_request("old", order="add-first"), SLOT),
 }
 
 
 @pytest.mark.parametrize("case", IMPOSSIBLE)
-def test_an_order_that_is_impossible_is_refused(case):
-    """Nothing was done; the reason is the one that decides the order."""
-    status, request, (_, why) = IMPOSSIBLE[case]
-    check = first_refusal(replace_checks(status, request))
-    assert check.code == "OrderImpossible"
-    assert check.message.endswith(f"can't be replaced add-first: {why}")
-    assert "--order remove-first" in check.hint
+def test_impossible_order_is_refused(case):
+    status, request, (_, reason) = IMPOSSIBLE[case]
+    verdict = first_refusal(replace_checks(status, request))
+    assert verdict.code == "OrderImpossible"
+    assert verdict.message.endswith(f"with --order add-first: {reason}")
+    assert "--order remove-first" in verdict.hint
 
 
-def test_an_old_member_by_name_must_not_share_a_peer_url_with_the_new_one():
-    """Repeated, it would find the new member under that URL; the ID is nobody else's ever."""
-    check = first_refusal(replace_checks(cluster(3), replace_request(url=OLD_URL)))
-    assert check.code == "AmbiguousMember"
-    assert "etcd-3 (3) has a peer URL of the new one, and is given by its name" in check.message
-    assert "give the ID 3" in check.hint
-    for wanted in ("3", voter(3)):
-        assert first_refusal(replace_checks(cluster(3), replace_request("3", url=OLD_URL), wanted=wanted)) is None
+def test_old_member_must_be_given_by_id_if_peer_url_is_reused():
+    """A re-run could otherwise match the new member by name, whereas an ID is never reused."""
+    verdict = first_refusal(replace_checks(cluster(3), replace_request(url=OLD_URL)))
+    assert verdict.code == "AmbiguousMember"
+    assert "etcd-3 (3) must be specified by ID, because the new member reuses its peer URL" in verdict.message
+    assert "use 3 instead of its name" in verdict.hint
+    for selector in ("3", voter(3)):
+        assert first_refusal(replace_checks(cluster(3), replace_request("3", url=OLD_URL), wanted=selector)) is None
 
 
-def test_a_removal_that_comes_first_is_judged_at_once():
-    """On the final size: the new voter is returning. What is refused says what the judgement says."""
+def test_remove_first_evaluates_removal_up_front():
+    """The pending new voter counts toward the final size, and a refusal equals the removal step's own verdict."""
     remove_first = replace_request(order="remove-first")
     assert first_refusal(replace_checks(cluster(3, down=("3",)), policy=Policy())) is None
     assert first_refusal(replace_checks(cluster(3, down=("3",)), policy=Policy(min_voters=4))) is None
@@ -130,118 +138,129 @@ def test_a_removal_that_comes_first_is_judged_at_once():
         "QuorumAtRisk": (cluster(5, down=("4",)), Policy()),
         "LastVoter": (cluster(1), LOOSE),
     }
-    for error, (status, policy) in cases.items():
+    for code, (status, policy) in cases.items():
         request = replace_request(f"etcd-{len(status.members)}", order="remove-first")
-        old = old_of(status, request)
+        old = find_old_member(status, request)
         verdict = evaluate_removal(status, context(old.id, policy, is_replacement_pending=True))
         assert first_refusal(replace_checks(status, request, policy)) == verdict
-        assert error == verdict.code
+        assert code == verdict.code
     assert verdict_named("removal", replace_checks(cluster(5), remove_first)).message == "etcd-3 (3) can be removed"
 
 
-@pytest.mark.parametrize("status", [cluster(4, LEARNER), cluster(4, down=("2",))], ids=["slot", "down"])
-def test_a_live_member_does_not_go_before_its_successor_can_come(status):
-    """The new one has its peer URL, so it would leave first, and the cluster would be one voter short for long."""
+@pytest.mark.parametrize(
+    "status", [cluster(4, LEARNER), cluster(4, down=("2",))], ids=["learner slot taken", "voter down"]
+)
+def test_running_member_is_not_removed_first_while_join_is_blocked(status):
+    """The reused peer URL forces remove-first, which would leave the cluster one voter short indefinitely."""
     status = replace(status, statuses={**status.statuses, "1": member_status("1", version="3.5.20")})
-    check = first_refusal(replace_checks(status, replace_request("3", url=OLD_URL)))
-    assert (check.code, "lives and would leave first" in check.message) == ("SuccessorBlocked", True)
+    verdict = first_refusal(replace_checks(status, replace_request("3", url=OLD_URL)))
+    assert (verdict.code, "running and would be removed first" in verdict.message) == ("SuccessorBlocked", True)
     assert (
         first_refusal(replace_checks(cluster(4, list_conflicts=("etcd-2",)), replace_request("3", url=OLD_URL))) is None
-    ), "that passes by itself"
+    ), "a transient wait must not refuse the replacement"
     dead = cluster(3, down=("3",), statuses={"1": member_status("1", version="3.5.20"), "2": member_status("2")})
     assert first_refusal(replace_checks(dead, replace_request("3", url=OLD_URL))) is None
 
 
-def test_force_is_passed_to_the_removal():
-    """The operator's to judge."""
+def test_force_applies_to_removal():
     assert (
         first_refusal(replace_checks(cluster(3), replace_request(order="remove-first", force=True), Policy())) is None
     )
 
 
-def test_a_removal_that_comes_last_is_told_by_its_spare():
-    """The margin after each half; the look of that moment decides about the removal itself."""
+def test_add_first_reports_failure_tolerance_after_each_half():
+    """The removal itself is evaluated later, against the status at that time."""
     checks = replace_checks(cluster(3))
     assert "removal" not in {c.name for c in checks}
-    assert [c.verdict.message for c in checks if c.name == "spare"] == [
-        "3 voters become 4, and 1 may die, as before",
-        "3 voters again, and 1 may die, as before",
+    assert [c.verdict.message for c in checks if c.name == "failure tolerance"] == [
+        "4 voters (was 3), failure tolerance 1 (unchanged)",
+        "3 voters (unchanged), failure tolerance 1 (unchanged)",
     ]
-    told = [
+    messages = [
         c.verdict.message
         for c in replace_checks(cluster(4, down=("4",)), replace_request("etcd-4", order="add-first"))
-        if c.name == "spare"
+        if c.name == "failure tolerance"
     ]
-    assert told[1] == "4 voters again, and 1 may die instead of 0"
+    assert messages[1] == "4 voters (unchanged), failure tolerance 1 (was 0)"
 
 
-def test_a_removal_that_comes_first_is_no_end():
-    """One of three voters is dead: what a replacement is for stands last, and the terminal shows the last one."""
+def test_remove_first_reports_final_failure_tolerance_last():
+    """The CLI shows the last one, which must be the result of the whole replacement."""
     checks = replace_checks(cluster(3, down=("3",)))
-    assert [c.verdict.message for c in checks if c.name == "spare"] == [
-        "3 voters become 2, and 0 may die, as before",
-        "3 voters again, and 1 may die instead of 0",
+    assert [c.verdict.message for c in checks if c.name == "failure tolerance"] == [
+        "2 voters (was 3), failure tolerance 0 (unchanged)",
+        "3 voters (unchanged), failure tolerance 1 (was 0)",
     ]
 
 
-def test_between_its_halves_the_removal_is_judged_without_the_new_voter():
-    """A replace in a cluster of one has two voters then, and goes on to one. No other change may do that."""
-    between, request = cluster(1, NEW_VOTER), replace_request("etcd-1")
-    assert first_refusal(replace_checks(between, request, Policy(), successor=NEW_VOTER.id)) is None
-    assert first_refusal(replace_checks(between, request, Policy())).name == "TooFewVoters"
+def test_half_finished_replacement_may_return_to_initial_size():
+    """A single-voter cluster has two voters at this point. No other change may go below min_voters."""
+    half_finished, request = cluster(1, NEW_VOTER), replace_request("etcd-1")
+    assert first_refusal(replace_checks(half_finished, request, Policy(), successor=NEW_VOTER.id)) is None
+    assert first_refusal(replace_checks(half_finished, request, Policy())).code == "TooFewVoters"
 
 
-def test_a_corrupt_member_goes_first():
-    """Nothing may be copied from it; the corrupt member's alarm does not stand in the way of its own replacement."""
+def test_corrupt_member_is_removed_first():
+    """Its data must not be replicated, and its alarm does not block its own replacement."""
     corrupt = {**cluster(3).statuses, "3": member_status("3", alarms=(Alarm("3", "CORRUPT"),))}
     status = cluster(3, statuses=corrupt)
     assert choose_order(status, status.member("3"), replace_request()).order == "remove-first"
     assert first_refusal(replace_checks(status)) is None
-    assert first_refusal(replace_checks(status, replace_request("etcd-2"))).name == "CorruptAlarm"
+    assert first_refusal(replace_checks(status, replace_request("etcd-2"))).code == "CorruptAlarm"
 
 
-NEWCOMERS = {
-    "may come": (cluster(3), replace_request(), "ok", "etcd-9 can be added"),
-    "is there already": (cluster(3, NEW_VOTER), replace_request(), "ok", "etcd-9 is a voter already"),
-    "in the place of a learner": (cluster(3, LEARNER), replace_request("old"), "ok", "etcd-9 can be added"),
-    "under the old one's name and URL": (
+JOIN_CHECKS = {
+    "healthy cluster": (cluster(3), replace_request(), "ok", "etcd-9 can be added"),
+    "already a voter": (cluster(3, NEW_VOTER), replace_request(), "ok", "etcd-9 is already a voter"),
+    "replaces learner": (cluster(3, LEARNER), replace_request("old"), "ok", "etcd-9 can be added"),
+    "reuses name and peer URL": (
         cluster(3),
         replace_request("3", "etcd-3", OLD_URL),
         "ok",
         "etcd-3 can be added",
     ),
-    "after a dead one": (cluster(3, down=("3",)), replace_request(), "ok", "etcd-9 can be added"),
-    "before a dead one": (
+    "down member removed first": (cluster(3, down=("3",)), replace_request(), "ok", "etcd-9 can be added"),
+    "down member removed last": (
         cluster(3, down=("3",)),
         replace_request(order="add-first"),
         "wait",
-        "etcd refuses an add while these voters are down: etcd-3 (3)",
+        "etcd will not add a member while etcd-3 is down",
     ),
-    "beside another dead one": (cluster(3, down=("2",)), replace_request(), "wait", "etcd refuses an add while these"),
-    "beside another dead one of four": (cluster(4, down=("2",)), replace_request(), "ok", "etcd-9 can be added"),
-    "beside somebody else's learner": (cluster(3, LEARNER), replace_request(), "wait", "learner old (8)"),
-    "under a third one's name": (cluster(3), replace_request(name="etcd-2"), "refuse", "the name etcd-2 belongs to"),
-    "under a third one's URL": (
+    "another of three voters down": (
+        cluster(3, down=("2",)),
+        replace_request(),
+        "wait",
+        "etcd will not add a member while etcd-2 is down",
+    ),
+    "another of four voters down": (cluster(4, down=("2",)), replace_request(), "ok", "etcd-9 can be added"),
+    "foreign learner": (cluster(3, LEARNER), replace_request(), "wait", "the learner slot is taken by old (8)"),
+    "name of third member": (
+        cluster(3),
+        replace_request(name="etcd-2"),
+        "refuse",
+        "the name etcd-2 is already used by",
+    ),
+    "peer URL of third member": (
         cluster(3),
         replace_request(url="http://10.0.0.2:2380"),
         "refuse",
-        "belongs to member etcd-2",
+        "is already used by etcd-2",
     ),
 }
 
 
-@pytest.mark.parametrize("case", NEWCOMERS)
-def test_the_member_that_comes(case):
-    """Judged as the cluster will be when its turn has come: without the old member only if that one goes first."""
-    status, request, verdict, evidence = NEWCOMERS[case]
-    check = verdict_named("join", replace_checks(status, request))
-    assert verdict == check.kind
-    assert evidence in check.message
+@pytest.mark.parametrize("case", JOIN_CHECKS)
+def test_join_check_of_new_member(case):
+    """The old member is left out of the evaluation only if it is removed first."""
+    status, request, kind, fragment = JOIN_CHECKS[case]
+    verdict = verdict_named("join", replace_checks(status, request))
+    assert verdict.kind == kind
+    assert fragment in verdict.message
 
 
-def test_corruption_is_not_copied():
-    """A new member would take it over from whomever it learns; no order mends that."""
+def test_corrupt_alarm_on_other_member_refuses_both_orders():
+    """The new member could copy the corrupt data."""
     status = cluster(3, statuses={"1": member_status("1", alarms=[Alarm("2", "CORRUPT")])})
     for request in (replace_request(order="add-first"), replace_request(order="remove-first")):
-        check = first_refusal(replace_checks(status, request))
-        assert (check.code, check.message) == ("CorruptAlarm", evaluate_add(status, context()).message)
+        verdict = first_refusal(replace_checks(status, request))
+        assert (verdict.code, verdict.message) == ("CorruptAlarm", evaluate_add(status, context()).message)

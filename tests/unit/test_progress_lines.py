@@ -1,4 +1,4 @@
-"""Where a change is, in one line for a person."""
+"""Tests for the wording of progress output, which is chosen by stage and reason code, never by message text."""
 
 from __future__ import annotations
 
@@ -8,41 +8,147 @@ import pytest
 from temporalio.api.common.v1 import WorkflowExecution
 from temporalio.api.workflow.v1 import WorkflowExecutionInfo
 
-from memberflow.cli.progress import describe_progress
+from memberflow.cli.progress import ProgressDisplay, describe_progress
 from memberflow.client.change_status import ChangeStatus
 from memberflow.client.runs import Run
+from memberflow.membership.codes import Code
 from memberflow.membership.model import SyncProgress
+from memberflow.messages.ids import change_id
 from memberflow.messages.outcomes import Outcome
 from memberflow.messages.views import ChangeView
 
-SILENT = "the learner does not answer: it advertises http://0.0.0.0:2379, which is not an address"
-BEHIND = "the learner is 900 raft entries behind"
+JOIN_SUMMARY = "Add etcd-4 to prod"
+SYNCING = f"{JOIN_SUMMARY}: [3/4] Syncing etcd-4"
+UNUSABLE_URL = "the learner is not responding: the new member advertises http://0.0.0.0:2379, which is not an address"
+BEHIND = "the learner is 900 Raft entries behind"
+CLIENT_PORT = "waiting for the learner's client port (connection refused)"
+#: A message that the product never produces. Output that is correct despite it must have been chosen by code.
+REWORDED = "a message that a later release has reworded"
+
+#: The stage and the heartbeat at each poll.
+JOIN_POLLS = [
+    ("add", None),
+    ("sync", SyncProgress(REWORDED, "not started", code=Code.MEMBER_NOT_STARTED)),
+    ("sync", SyncProgress(REWORDED, "replicating", percent=82.0, eta=40.0, code=Code.CATCHING_UP)),
+    ("sync", SyncProgress(REWORDED, "replicating", percent=100.0, code=Code.AWAITING_CLIENT_PORT)),
+    ("promote", None),
+    ("verify-promotion", SyncProgress(REWORDED, code=Code.AWAITING_CONFIRMATION)),
+]
+REMOVAL_POLLS = [("remove", None), ("verify-removal", SyncProgress(REWORDED, code=Code.AWAITING_CONFIRMATION))]
 
 
-def syncing(reason, **progress):
-    """A join whose learner has started, as one look at it shows it."""
-    run = Run(WorkflowExecutionInfo(execution=WorkflowExecution(workflow_id="memberflow:prod:join:n"), status=1))
-    return ChangeStatus(
-        run, ChangeView("n joins prod", "sync"), SyncProgress(reason, "replicating", **progress), reason, 1
-    )
+def change_status(operation: str, view: ChangeView, progress: SyncProgress | None) -> ChangeStatus:
+    """Return the status of a running change whose new member is etcd-4."""
+    execution = WorkflowExecution(workflow_id=change_id("prod", operation, "etcd-4"))
+    run = Run(WorkflowExecutionInfo(execution=execution, status=1))
+    message, code = (progress.reason, progress.code) if progress else ("", "")
+    return ChangeStatus(run, view, progress, waiting_for=message, request_count=1, wait_code=code)
 
 
-def test_a_change_that_has_ended_waits_for_nothing():
+def syncing(message: str, code: Code, **progress) -> ChangeStatus:
+    """Return the status of a join whose learner has started."""
+    heartbeat = SyncProgress(message, "replicating", code=code, **progress)
+    return change_status("join", ChangeView(JOIN_SUMMARY, "sync"), heartbeat)
+
+
+def printed_lines(capsys, operation: str, polls, **view_fields) -> list[str]:
+    """Show the preflight and then each poll on a progress display, and return the lines that it prints."""
+    stages: list[str] = []
+    with ProgressDisplay(from_start=True) as display:
+        display.show(change_status(operation, ChangeView("summary", "preflight"), None))
+        for stage, progress in polls:
+            seconds = {earlier: 1.0 for earlier in ("preflight", *stages) if earlier != stage}
+            view = ChangeView("summary", stage, seconds=seconds, **view_fields)
+            display.show(change_status(operation, view, progress))
+            stages.append(stage)
+    return capsys.readouterr().err.splitlines()
+
+
+# ---- Step-by-step output ----
+
+
+def test_join_lines(capsys):
+    assert printed_lines(capsys, "join", JOIN_POLLS) == [
+        "Running preflight checks",
+        "[1/4] Adding etcd-4 as a learner",
+        "[2/4] Waiting for etcd-4 to start",
+        "[3/4] Syncing etcd-4",
+        "      82%  0:40 remaining",
+        "      synced, waiting for its client port",
+        "[4/4] Promoting etcd-4",
+    ]
+
+
+def test_add_first_replacement_lines(capsys):
+    polls = [*JOIN_POLLS, ("move-leader", None), *REMOVAL_POLLS]
+    assert printed_lines(capsys, "replace", polls, old_member="etcd-3") == [
+        "Running preflight checks",
+        "[1/5] Adding etcd-4 as a learner",
+        "[2/5] Waiting for etcd-4 to start",
+        "[3/5] Syncing etcd-4",
+        "      82%  0:40 remaining",
+        "      synced, waiting for its client port",
+        "[4/5] Promoting etcd-4",
+        "Moving leadership away from etcd-3",
+        "[5/5] Removing etcd-3",
+    ]
+
+
+def test_remove_first_replacement_lines(capsys):
+    polls = [*REMOVAL_POLLS, *JOIN_POLLS]
+    assert printed_lines(capsys, "replace", polls, old_member="etcd-3", remove_first=True) == [
+        "Running preflight checks",
+        "[1/5] Removing etcd-3",
+        "[2/5] Adding etcd-4 as a learner",
+        "[3/5] Waiting for etcd-4 to start",
+        "[4/5] Syncing etcd-4",
+        "      82%  0:40 remaining",
+        "      synced, waiting for its client port",
+        "[5/5] Promoting etcd-4",
+    ]
+
+
+def test_wait_is_printed_once_per_code(capsys):
+    """A message that changes at every poll, such as a countdown, does not repeat the line."""
+    waits = [("retrying in 2s", Code.RETRYING), ("retrying in 1s", Code.RETRYING), ("etcd-3 is down", Code.VOTER_DOWN)]
+    polls = [("add", SyncProgress(message, code=code)) for message, code in waits]
+    assert printed_lines(capsys, "join", polls)[1:] == [
+        "[1/4] Adding etcd-4 as a learner",
+        "      retrying in 2s",
+        "      etcd-3 is down",
+    ]
+
+
+# ---- The one-line summary ----
+
+
+@pytest.mark.parametrize("message", [BEHIND, CLIENT_PORT, REWORDED])
+def test_detail_is_chosen_by_code_not_by_message(message):
+    def detail(code):
+        return describe_progress(syncing(message, code, percent=100.0)).detail
+
+    assert detail(Code.CATCHING_UP) is None
+    assert detail(Code.AWAITING_CLIENT_PORT) == "synced, waiting for its client port"
+    assert detail(Code.NOT_REPLICATING) == message
+
+
+def test_finished_change_shows_no_wait():
     """Temporal may still show the heartbeat of its last activity."""
-    end = Outcome(cluster="prod", member="n", outcome="promoted", workflow_id="w", run_id="r")
-    seen = replace(syncing("waiting for etcd's answer"), view=ChangeView("n joins prod", "ended", end=end))
-    assert str(describe_progress(seen)) == "n joins prod: ended"
+    outcome = Outcome(cluster="prod", member="etcd-4", outcome="promoted", workflow_id="w", run_id="r")
+    status = replace(syncing(REWORDED, Code.REQUEST_IN_DOUBT), view=ChangeView(JOIN_SUMMARY, "ended", end=outcome))
+    assert str(describe_progress(status)) == f"{JOIN_SUMMARY}: finished"
 
 
 @pytest.mark.parametrize(
-    ("seen", "told"),
+    ("status", "expected"),
     [
-        (syncing(BEHIND, percent=82.0, eta=40.0), "n joins prod: 3/4 catches up, 82 %, 40 s left"),
-        (syncing(SILENT, percent=100.0), f"n joins prod: 3/4 catches up, 100 %: {SILENT}"),
-        (syncing(SILENT, percent=99.9), f"n joins prod: 3/4 catches up, 100 %: {SILENT}"),
-        (syncing(SILENT, percent=40.0, idle=20.0), f"n joins prod: 3/4 catches up, 40 %: {SILENT}"),
+        (syncing(BEHIND, Code.CATCHING_UP, percent=82.0, eta=40.0), "82%  0:40 remaining"),
+        (syncing(BEHIND, Code.CATCHING_UP, percent=40.0, idle=20.0), f"40% ({BEHIND})"),
+        (syncing(UNUSABLE_URL, Code.CLIENT_URL_UNUSABLE, percent=100.0), f"100% ({UNUSABLE_URL})"),
+        (syncing(UNUSABLE_URL, Code.CLIENT_URL_UNUSABLE, percent=99.9), f"100% ({UNUSABLE_URL})"),
+        (syncing(UNUSABLE_URL, Code.CLIENT_URL_UNUSABLE, percent=40.0, idle=20.0), f"40% ({UNUSABLE_URL})"),
+        (syncing(CLIENT_PORT, Code.AWAITING_CLIENT_PORT, percent=100.0, idle=20.0), f"100% ({CLIENT_PORT})"),
     ],
 )
-def test_figures_never_replace_a_reason(seen, told):
-    """Only while they move, they say enough."""
-    assert str(describe_progress(seen)) == told
+def test_percentage_hides_reason_only_while_sync_advances(status, expected):
+    assert str(describe_progress(status)) == f"{SYNCING}, {expected}"

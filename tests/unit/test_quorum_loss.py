@@ -1,4 +1,4 @@
-"""A cluster without a quorum is explained by the list that one voter keeps for itself."""
+"""Tests for explaining a loss of quorum from one voter's local member list."""
 
 from __future__ import annotations
 
@@ -8,38 +8,46 @@ from status_builders import voter
 from memberflow.membership.model import Member
 from memberflow.membership.quorum_loss import quorum_loss_error
 
-ADDED = Member("b", "", ("http://10.0.0.9:2380",), (), is_learner=False)
+UNSTARTED_VOTER = Member("b", "", ("http://10.0.0.9:2380",), (), is_learner=False)
 REFUSED = "http://10.0.0.2:2379: connection refused"
-VALUES = (
+MEMBER_ENV = (
     "ETCD_NAME=NAME ETCD_INITIAL_CLUSTER=etcd-1=http://10.0.0.1:2380,NAME=http://10.0.0.9:2380 "
     "ETCD_INITIAL_CLUSTER_STATE=existing ETCD_INITIAL_ADVERTISE_PEER_URLS=http://10.0.0.9:2380"
 )
 
-SAVE = (
-    "etcd-1 lives and has the data. Save it now with `etcdctl --endpoints=http://10.0.0.1:2379 snapshot save etcd.db`"
-)
+SNAPSHOT_HINT = "save the copy on etcd-1 now with `etcdctl --endpoints=http://10.0.0.1:2379 snapshot save etcd.db`"
 
 
 @pytest.mark.parametrize(
-    ("members", "silent", "told", "hint"),
+    ("members", "unresponsive", "message", "hint"),
     [
         (
-            [voter(1), ADDED],
+            [voter(1), UNSTARTED_VOTER],
             {"b": ""},
-            "of 2 voters 1 answers. The member at http://10.0.0.9:2380 was added as",
-            VALUES,
+            "(1/2 voters responding); the member at http://10.0.0.9:2380 was added as",
+            MEMBER_ENV,
         ),
-        ([voter(1), voter(2)], {"2": REFUSED}, f"of 2 voters 1 answers. etcd-2 (2): {REFUSED}", "with their data"),
-        ([voter(1), voter(2), voter(3), ADDED], {"2": REFUSED, "3": "", "b": ""}, "1 answers. etcd-2 (2)", SAVE),
+        (
+            [voter(1), voter(2)],
+            {"2": REFUSED},
+            f"(1/2 voters responding); etcd-2 is unresponsive ({REFUSED})",
+            "with their existing data",
+        ),
+        (
+            [voter(1), voter(2), voter(3), UNSTARTED_VOTER],
+            {"2": REFUSED, "3": "", "b": ""},
+            "(1/4 voters responding); etcd-2 is unresponsive",
+            SNAPSHOT_HINT,
+        ),
     ],
 )
-def test_why_there_is_no_quorum(members, silent, told, hint):
-    """A voter that never started is the cause where its start brings the quorum back."""
-    error = quorum_loss_error(tuple(members), silent)
-    assert told in str(error)
+def test_quorum_loss_is_explained(members, unresponsive, message, hint):
+    """A voter that never started is named as the cause if starting it would restore quorum."""
+    error = quorum_loss_error(tuple(members), unresponsive)
+    assert message in str(error)
     assert hint in error.hint
 
 
-def test_an_election_is_no_lack_of_voters():
-    """Enough of them answer, and the next look succeeds."""
+def test_election_is_not_quorum_loss():
+    """Enough voters respond, so the next status check will succeed."""
     assert quorum_loss_error((voter(1), voter(2), voter(3)), {"3": REFUSED}) is None

@@ -1,4 +1,4 @@
-"""Removals: when a member may go, who leads after it, and when it is gone."""
+"""Tests for the rules of a removal: when it is safe, who takes over leadership, and when it is complete."""
 
 from __future__ import annotations
 
@@ -7,42 +7,46 @@ from dataclasses import replace
 import pytest
 from status_builders import NEW_ID, cluster, context, evaluate, learner, member_status
 
+from memberflow.membership.codes import Code
+from memberflow.membership.failures import Failure
 from memberflow.membership.model import Alarm, RaftProgress
 from memberflow.membership.policy import Policy
 from memberflow.membership.removal_rules import evaluate_removal, transferee
 from memberflow.membership.verdicts import Done, Ready, Refuse, StepContext, Wait
 
 TARGET = "3"
-JOINED = replace(learner(), is_learner=False)
+NEW_VOTER = replace(learner(), is_learner=False)
 
 
-def loose(**policy) -> Policy:
+def lenient_policy(**policy) -> Policy:
     return Policy(**{"min_voters": 1, **policy})
 
 
-def going(policy: Policy | None = None, **more) -> StepContext:
-    """StepContext of the removal of the third member."""
-    return context(TARGET, policy or loose(), **more)
+def removal_context(policy: Policy | None = None, **kwargs) -> StepContext:
+    """Return the context for removing the third member."""
+    return context(TARGET, policy or lenient_policy(), **kwargs)
 
 
-def check(verdict, expected):
-    """A text stands for a Refuse: its error, then parts of its reason; a text of no error for the reason of a Wait."""
-    if not isinstance(expected, str):
+def assert_verdict(verdict, expected):
+    """
+    Assert a verdict.
+
+    `expected` is the verdict itself, or a tuple of the reason code and parts of the message. A `Failure` implies a
+    Refuse, and a `Code` implies a Wait.
+    """
+    if not isinstance(expected, tuple):
         assert expected == verdict
         return
-    error, *parts = expected.split("|")
-    if isinstance(verdict, Wait):
-        assert error in verdict.message
-        return
-    assert isinstance(verdict, Refuse), verdict
-    assert error == verdict.code
+    code, *parts = expected
+    assert isinstance(verdict, Refuse if isinstance(code, Failure) else Wait), verdict
+    assert verdict.code == code
     assert all(part in verdict.message for part in parts), verdict.message
 
 
-# ---- how many may be spared ----
+# ---- Failure tolerance ----
 
-# Voters, dead ones beside the target, whether the target lives; the spare before and after its removal.
-ARITHMETIC = [
+# Voters, other voters that are down, whether the target is running, and the failure tolerance before and after.
+TOLERANCE_CASES = [
     *[(2, 0, True, 0, 0), (2, 0, False, -1, 0)],
     *[(3, 0, True, 1, 0), (3, 0, False, 0, 0), (3, 1, True, 0, -1)],
     *[(4, 0, True, 1, 1), (4, 0, False, 0, 1), (4, 1, True, 0, 0)],
@@ -53,222 +57,249 @@ ARITHMETIC = [
 ]
 
 
-def gone_from(voters: int, dead: int, *, alive: bool, policy: Policy, force: bool = False):
-    """The verdict on the removal of the last voter, beside so many dead ones."""
+def evaluate_last_voter_removal(voters: int, dead: int, *, alive: bool, policy: Policy, force: bool = False):
+    """Return the verdict for removing the highest-numbered voter while `dead` other voters are down."""
     target = str(voters)
     down = tuple(str(voters - n) for n in range(int(alive), dead + 1))
     return evaluate_removal(cluster(voters, down=down), context(target, policy, force=force))
 
 
 @pytest.mark.parametrize("min_voters", [1, 3])
-@pytest.mark.parametrize(("voters", "dead", "alive", "before", "after"), ARITHMETIC)
-def test_the_spare_of_one_to_seven_voters(voters, dead, alive, before, after, min_voters):
-    """Never below zero, and with three voters or more none is the last that could die. The reason tells the numbers."""
-    verdict = gone_from(voters, dead, alive=alive, policy=Policy(min_voters=min_voters))
+@pytest.mark.parametrize(("voters", "dead", "alive", "before", "after"), TOLERANCE_CASES)
+def test_removal_by_failure_tolerance(voters, dead, alive, before, after, min_voters):
+    """Quorum must always be kept. With min_voters of 3 or more, the failure tolerance must not drop to 0."""
+    verdict = evaluate_last_voter_removal(voters, dead, alive=alive, policy=Policy(min_voters=min_voters))
     if voters - 1 < min_voters:
-        check(verdict, "TooFewVoters")
+        assert_verdict(verdict, (Failure.TOO_FEW_VOTERS,))
     elif after >= 0 and after >= min(int(min_voters == 3), before):
         assert verdict == Ready()
     else:
         live = voters - 1 - dead
-        told = f"{voters - 1} voters with {live} alive would spare {after} instead of {before}"
-        check(verdict, f"QuorumAtRisk|{told}" + ("|no other voter could die" if after >= 0 else "|lose its quorum"))
+        consequence = f"would drop from {before} to {after}" if after >= 0 else "would lose quorum"
+        assert_verdict(verdict, (Failure.QUORUM_AT_RISK, consequence, f"{live}/{voters - 1} voters up"))
 
 
-@pytest.mark.parametrize(("voters", "dead", "alive", "before", "after"), ARITHMETIC)
-def test_force_never_costs_the_quorum(voters, dead, alive, before, after):
-    """It skips what is the operator's to judge, and etcd itself would refuse the rest."""
-    verdict = gone_from(voters, dead, alive=alive, policy=Policy(min_voters=7), force=True)
-    check(verdict, Ready() if after >= 0 else "QuorumAtRisk|lose its quorum")
+@pytest.mark.parametrize(("voters", "dead", "alive", "before", "after"), TOLERANCE_CASES)
+def test_force_never_sacrifices_quorum(voters, dead, alive, before, after):
+    """--force skips the policy checks only. etcd itself would reject the rest."""
+    verdict = evaluate_last_voter_removal(voters, dead, alive=alive, policy=Policy(min_voters=7), force=True)
+    assert_verdict(verdict, Ready() if after >= 0 else (Failure.QUORUM_AT_RISK, "would lose quorum"))
 
 
-def test_a_voter_that_only_this_worker_cannot_reach_counts_as_alive():
-    """It acknowledged an entry to the leader: it is neither called down, nor does its silence cost spare."""
+def test_voter_up_via_leader_counts_as_live():
+    """It acknowledged an entry, so it is not reported as down and does not lower the failure tolerance."""
     hidden = cluster(3, down=("2",), up_via_leader=("2",))
-    assert evaluate_removal(hidden, going()) == Ready()
-    verdict = evaluate_removal(cluster(5, down=("2", "4"), up_via_leader=("2",)), going(Policy()))
-    told = "QuorumAtRisk|instead of 1|this worker cannot reach these voters, although the leader does: etcd-2"
-    check(verdict, f"{told}|these voters are down: etcd-4")
+    assert evaluate_removal(hidden, removal_context()) == Ready()
+    verdict = evaluate_removal(cluster(5, down=("2", "4"), up_via_leader=("2",)), removal_context(Policy()))
+    unreachable = "etcd-2 is up according to the leader, but this worker cannot reach it"
+    assert_verdict(verdict, (Failure.QUORUM_AT_RISK, "from 1 to 0", unreachable, "etcd-4 is down"))
 
 
-def test_the_removal_of_a_voter_out_of_reach_is_that_of_a_living_one():
-    """Taken for dead, its removal would cost nothing. The same where nothing is known of it."""
-    for found in ("up_via_leader", "unclear"):
-        gone = cluster(5, down=("3", "4"), **{found: ("3",)})
-        told = "QuorumAtRisk|4 voters with 3 alive would spare 0 instead of 1"
-        check(evaluate_removal(gone, going(Policy())), told)
-    assert evaluate_removal(cluster(5, down=("3", "4")), going(Policy())) == Ready()
+def test_unreachable_voter_is_removed_as_if_running():
+    """If it were assumed to be down, its removal would appear to cost nothing."""
+    for field in ("up_via_leader", "unknown_voters"):
+        status = cluster(5, down=("3", "4"), **{field: ("3",)})
+        expected = (Failure.QUORUM_AT_RISK, "would drop from 1 to 0, with 3/4 voters up")
+        assert_verdict(evaluate_removal(status, removal_context(Policy())), expected)
+    assert evaluate_removal(cluster(5, down=("3", "4")), removal_context(Policy())) == Ready()
 
 
-def test_a_voter_of_which_nothing_is_known_does_not_count_as_alive():
-    """It does not answer, and the leader was not heard about it: a URL at which it answers would help."""
-    seen = cluster(3, down=("2",), unknown_voters=("2",))
-    verdict = evaluate_removal(seen, going())
-    check(verdict, "QuorumAtRisk|do not answer, and whether the leader hears them is not known: etcd-2 (2)")
-    assert (
-        verdict.hint == "write a client URL at which this worker reaches etcd-2 into `endpoints` of the clusters file"
+def test_voter_in_unknown_state_does_not_count_as_live():
+    """The hint asks for a client URL at which the worker can reach it."""
+    status = cluster(3, down=("2",), unknown_voters=("2",))
+    verdict = evaluate_removal(status, removal_context())
+    assert_verdict(
+        verdict,
+        (Failure.QUORUM_AT_RISK, "etcd-2 does not respond to this worker", "unknown whether the leader can reach it"),
     )
-    verdict = evaluate_removal(cluster(3, down=("2",)), going())
-    check(verdict, "QuorumAtRisk|these voters are down: etcd-2 (2)")
-    assert verdict.hint == "start them again first"
+    assert verdict.hint == "add a reachable client URL for etcd-2 to `endpoints` in the clusters file"
+    verdict = evaluate_removal(cluster(3, down=("2",)), removal_context())
+    assert_verdict(verdict, (Failure.QUORUM_AT_RISK, "etcd-2 is down"))
+    assert verdict.hint == "restore the other voters first"
 
 
-def test_leadership_goes_to_a_voter_that_this_worker_reaches():
-    """Else no further call of the change could be sent."""
-    seen = cluster(3, down=("2",), up_via_leader=("2",))
-    assert transferee(seen, context("1")).id == "3"
+def test_transferee_must_be_reachable_from_worker():
+    """Otherwise, the change could not send its next request."""
+    status = cluster(3, down=("2",), up_via_leader=("2",))
+    assert transferee(status, context("1")).id == "3"
 
 
-def test_the_reason_names_the_others_that_are_down():
-    """And not the member that goes."""
-    told = evaluate_removal(cluster(5, down=(TARGET, "4", "5")), going()).message
-    assert "etcd-4 (4): DeadlineExceeded; etcd-5 (5): DeadlineExceeded" in told
-    assert "etcd-3" not in told
+def test_refusal_names_other_down_voters_but_not_target():
+    message = evaluate_removal(cluster(5, down=(TARGET, "4", "5")), removal_context()).message
+    assert "etcd-4 is down (DeadlineExceeded); etcd-5 is down (DeadlineExceeded)" in message
+    assert message.startswith("cannot remove etcd-3: ")
+    assert message.count("etcd-3") == 1
 
 
 @pytest.mark.parametrize(
     ("voters", "min_voters", "is_replacement_pending", "force", "expected"),
     [
         (4, 3, False, False, Ready()),
-        (3, 3, False, False, "TooFewVoters|3 voters would become 2, and min_voters is 3"),
+        (3, 3, False, False, (Failure.TOO_FEW_VOTERS, "2 voters would remain, and min_voters is 3")),
         (3, 3, False, True, Ready()),
-        (3, 3, True, False, "TooFewVoters|etcd-2 (2) lives and would leave first: 3 voters would be 2"),
+        (3, 3, True, False, (Failure.TOO_FEW_VOTERS, "etcd-2 first: it is still running, 2 voters would remain")),
         (4, 3, True, False, Ready()),
         (3, 3, True, True, Ready()),
-        (2, 3, True, False, "TooFewVoters|etcd-2 (2) lives and would leave first: 2 voters would be 1"),
+        (2, 3, True, False, (Failure.TOO_FEW_VOTERS, "etcd-2 first: it is still running, 1 voter would remain")),
         (2, 1, False, False, Ready()),
     ],
 )
 def test_min_voters(voters, min_voters, is_replacement_pending, force, expected):
-    """Judged on the final size of the change, and for a live voter that leaves first also between the halves."""
-    policy = loose(min_voters=min_voters)
+    """It applies to the final size and, if a running voter is removed first, to the intermediate size too."""
+    policy = lenient_policy(min_voters=min_voters)
     verdict = evaluate_removal(
         cluster(voters), context("2", policy, is_replacement_pending=is_replacement_pending, force=force)
     )
-    check(verdict, expected)
+    assert_verdict(verdict, expected)
 
 
-def test_a_replacement_is_held_to_the_spare_of_its_beginning():
-    """Its new voter has died meanwhile: without the old one, no other may die."""
-    status = cluster(3, JOINED, down=(JOINED.id,))
-    check(evaluate_removal(status, going(Policy())), Ready())
-    told = "QuorumAtRisk|would spare 0 instead of 1: no other voter could die"
-    check(evaluate_removal(status, going(Policy(), successor=JOINED.id)), told)
+def test_replacement_must_keep_initial_failure_tolerance():
+    """The new voter has died in the meantime, so removing the old one would leave failure tolerance 0."""
+    status = cluster(3, NEW_VOTER, down=(NEW_VOTER.id,))
+    assert_verdict(evaluate_removal(status, removal_context(Policy())), Ready())
+    expected = (Failure.QUORUM_AT_RISK, "the failure tolerance would drop from 1 to 0")
+    assert_verdict(evaluate_removal(status, removal_context(Policy(), successor=NEW_VOTER.id)), expected)
 
 
-def test_a_member_that_died_since_the_beginning_leaves_first():
-    """A replacement was held, or came to nothing, and began again."""
+def test_down_member_can_be_removed_first_below_min_voters():
+    """The old member may have died after the replacement started."""
     status = cluster(3, down=(TARGET,))
-    check(evaluate_removal(status, going(Policy(), is_replacement_pending=True)), Ready())
+    assert_verdict(evaluate_removal(status, removal_context(Policy(), is_replacement_pending=True)), Ready())
 
 
-# ---- everything else that speaks against it ----
+# ---- Other preconditions ----
 
 
-def alarmed(member_id: str, kind: str):
-    """Three voters, of which the first tells of an alarm, as every member does."""
-    words = {n: member_status(n) for n in "123"}
-    return cluster(3, statuses={**words, "1": member_status("1", alarms=[Alarm(member_id, kind)])})
+def with_alarm(member_id: str, kind: str):
+    """Return three voters, the first of which reports this alarm."""
+    statuses = {n: member_status(n) for n in "123"}
+    return cluster(3, statuses={**statuses, "1": member_status("1", alarms=[Alarm(member_id, kind)])})
 
 
 REMOVAL = {
-    "may go": (cluster(3), going(), Ready()),
-    "gone already": (cluster(2), going(Policy()), Done()),
-    "the last voter": (cluster(1), context("1", loose()), "LastVoter|etcd-1 (1)"),
-    "the last voter, by force": (cluster(1), context("1", loose(), force=True), "LastVoter"),
-    "the last voter, replaced": (
+    "healthy follower": (cluster(3), removal_context(), Ready()),
+    "already removed": (cluster(2), removal_context(Policy()), Done()),
+    "last voter": (cluster(1), context("1", lenient_policy()), (Failure.LAST_VOTER, "etcd-1")),
+    "last voter with force": (cluster(1), context("1", lenient_policy(), force=True), (Failure.LAST_VOTER,)),
+    "last voter in replacement": (
         cluster(1),
-        context("1", loose(), is_replacement_pending=True, force=True),
-        "LastVoter",
+        context("1", lenient_policy(), is_replacement_pending=True, force=True),
+        (Failure.LAST_VOTER,),
     ),
-    "the last voter beside a learner": (cluster(1, learner()), context("1", loose()), "LastVoter"),
-    "another is corrupt": (alarmed("2", "CORRUPT"), going(), "CorruptAlarm|active on 2|etcd-3 (3)"),
-    "another is corrupt, by force": (alarmed("2", "CORRUPT"), going(force=True), Ready()),
-    "a corrupt one is gone": (alarmed("7", "CORRUPT"), going(), Ready()),
-    "the target is corrupt": (alarmed(TARGET, "CORRUPT"), going(), Ready()),
-    "no space": (alarmed("2", "NOSPACE"), going(), Ready()),
-    "a learner": (cluster(3, learner()), context(NEW_ID), Ready()),
-    "a learner of a single voter": (cluster(1, learner("")), context(NEW_ID), Ready()),
-    "a learner beside a dead voter": (cluster(3, learner(), down=("3",)), context(NEW_ID), Ready()),
-    "a learner beside a corrupt voter": (
-        replace(alarmed("2", "CORRUPT"), members=cluster(3, learner()).members),
+    "last voter with learner": (cluster(1, learner()), context("1", lenient_policy()), (Failure.LAST_VOTER,)),
+    "other member corrupt": (
+        with_alarm("2", "CORRUPT"),
+        removal_context(),
+        (Failure.CORRUPT_ALARM, "active on 2", "etcd-3"),
+    ),
+    "other member corrupt with force": (with_alarm("2", "CORRUPT"), removal_context(force=True), Ready()),
+    "corrupt member already removed": (with_alarm("7", "CORRUPT"), removal_context(), Ready()),
+    "target corrupt": (with_alarm(TARGET, "CORRUPT"), removal_context(), Ready()),
+    "NOSPACE alarm": (with_alarm("2", "NOSPACE"), removal_context(), Ready()),
+    "learner": (cluster(3, learner()), context(NEW_ID), Ready()),
+    "learner of single voter": (cluster(1, learner("")), context(NEW_ID), Ready()),
+    "learner while voter is down": (cluster(3, learner(), down=("3",)), context(NEW_ID), Ready()),
+    "learner while voter is corrupt": (
+        replace(with_alarm("2", "CORRUPT"), members=cluster(3, learner()).members),
         context(NEW_ID),
         Ready(),
     ),
-    "a dead voter beside a stuck learner": (
+    "down voter with unstarted learner": (
         cluster(3, learner(""), down=(TARGET,)),
-        going(Policy(min_voters=2)),
+        removal_context(Policy(min_voters=2)),
         Ready(),
     ),
-    "the leader": (cluster(3, leader=TARGET), going(), "StillLeader|etcd-3 (3) leads"),
-    "the leader, and too few voters": (cluster(3, leader=TARGET), going(Policy()), "TooFewVoters"),
-    "lists that differ": (cluster(3, list_conflicts=("2 lists more",)), going(), "voters disagree"),
-    "a leader that is silent": (cluster(5, down=("1",)), going(), "leader 1 does not answer"),
-    "no leader": (cluster(3, leader=""), going(), "no leader"),
-    "no leader, the last voter": (cluster(1, leader=""), context("1", loose()), "LastVoter"),
-    "no leader for a learner to leave": (cluster(3, learner(), leader=""), context(NEW_ID), "no leader"),
+    "leader": (cluster(3, leader=TARGET), removal_context(), (Failure.STILL_LEADER, "etcd-3 (3) is the leader")),
+    "leader and too few voters": (cluster(3, leader=TARGET), removal_context(Policy()), (Failure.TOO_FEW_VOTERS,)),
+    "member lists differ": (
+        cluster(3, list_conflicts=("2 lists more",)),
+        removal_context(),
+        (Code.MEMBER_LISTS_DIFFER, "2 lists more"),
+    ),
+    "unresponsive leader": (
+        cluster(5, down=("1",)),
+        removal_context(),
+        (Code.LEADER_UNRESPONSIVE, "leader 1 is unresponsive"),
+    ),
+    "no leader": (cluster(3, leader=""), removal_context(), (Code.NO_LEADER,)),
+    "last voter without leader": (cluster(1, leader=""), context("1", lenient_policy()), (Failure.LAST_VOTER,)),
+    "learner without leader": (cluster(3, learner(), leader=""), context(NEW_ID), (Code.NO_LEADER,)),
 }
 
 
 @pytest.mark.parametrize("case", REMOVAL)
-def test_removal(case):
-    """When may a member be removed?"""
-    status, known, expected = REMOVAL[case]
-    check(evaluate("remove", status, known), expected)
+def test_evaluate_removal(case):
+    status, step_context, expected = REMOVAL[case]
+    assert_verdict(evaluate("remove", status, step_context), expected)
 
 
-# ---- leadership ----
+# ---- Leadership ----
 
 MOVE = {
-    "it leads": (cluster(3, leader=TARGET), Ready()),
-    "another leads": (cluster(3), Done()),
-    "gone": (cluster(2), Done()),
-    "nobody leads": (cluster(3, leader=""), "no leader"),
-    "lists that differ": (cluster(3, leader=TARGET, list_conflicts=("2 lists more",)), "voters disagree"),
-    "it leads and is silent": (cluster(3, leader=TARGET, down=(TARGET,)), "leader 3 does not answer"),
-    "nobody else lives": (cluster(3, leader=TARGET, down=("1", "2")), "no other voter could lead: these voters are"),
-    "only a learner lives": (cluster(3, learner(), leader=TARGET, down=("1", "2")), "no other voter could lead"),
+    "target is leader": (cluster(3, leader=TARGET), Ready()),
+    "target is follower": (cluster(3), Done()),
+    "target already removed": (cluster(2), Done()),
+    "no leader": (cluster(3, leader=""), (Code.NO_LEADER,)),
+    "member lists differ": (
+        cluster(3, leader=TARGET, list_conflicts=("2 lists more",)),
+        (Code.MEMBER_LISTS_DIFFER, "2 lists more"),
+    ),
+    "target is unresponsive leader": (
+        cluster(3, leader=TARGET, down=(TARGET,)),
+        (Code.LEADER_UNRESPONSIVE, "leader 3 is unresponsive"),
+    ),
+    "other voters down": (
+        cluster(3, leader=TARGET, down=("1", "2")),
+        (Code.NO_TRANSFEREE, "etcd-1 is down", "etcd-2 is down"),
+    ),
+    "only learner is up": (cluster(3, learner(), leader=TARGET, down=("1", "2")), (Code.NO_TRANSFEREE,)),
 }
 
 
 @pytest.mark.parametrize("case", MOVE)
-def test_move(case):
-    """When may, and when must, leadership be moved away?"""
+def test_evaluate_move_leader(case):
     status, expected = MOVE[case]
-    check(evaluate("move", status, going()), expected)
+    assert_verdict(evaluate("move", status, removal_context()), expected)
 
 
-def test_a_leader_whose_removal_was_sent():
-    """It is silent, since nobody asks it. Its leadership is moved all the same, or the removal would wait for it."""
+def test_leadership_is_moved_from_avoided_leader():
+    """
+    Once its removal has been sent, the leader is no longer queried.
+
+    Waiting for it to respond would block the removal.
+    """
     status = cluster(3, leader=TARGET, down=(TARGET,))
-    assert evaluate("move", status, going(avoid=(TARGET,))) == Ready()
+    assert evaluate("move", status, removal_context(avoid=(TARGET,))) == Ready()
 
 
-def at(**match: int) -> dict[str, RaftProgress]:
+def raft_progress(**match: int) -> dict[str, RaftProgress]:
     return {name.removeprefix("m"): RaftProgress(index, "StateReplicate") for name, index in match.items()}
 
 
-HEIRS = {
-    "the most caught up": (cluster(4, leader=TARGET, progress=at(m1=7, m2=9, m3=9, m4=8)), "2"),
-    "never the leader itself": (cluster(2, leader="1", progress=at(m1=9, m2=7)), "2"),
-    "never a corrupt one": (
+TRANSFEREES = {
+    "most caught up": (cluster(4, leader=TARGET, progress=raft_progress(m1=7, m2=9, m3=9, m4=8)), "2"),
+    "never the leader": (cluster(2, leader="1", progress=raft_progress(m1=9, m2=7)), "2"),
+    "never a corrupt voter": (
         replace(
-            alarmed("2", "CORRUPT"),
+            with_alarm("2", "CORRUPT"),
             leader=TARGET,
             statuses={n: member_status(n, leader=TARGET, alarms=[Alarm("2", "CORRUPT")]) for n in "123"},
-            progress=at(m1=7, m2=9, m3=9),
+            progress=raft_progress(m1=7, m2=9, m3=9),
         ),
         "1",
     ),
-    "never a dead one": (cluster(3, leader=TARGET, down=("2",), progress=at(m1=7, m2=9, m3=9)), "1"),
-    "never a learner": (cluster(2, learner(), leader="1", progress={**at(m1=9, m2=7), NEW_ID: at(m9=9)["9"]}), "2"),
-    "never one that follows nobody": (
+    "never a down voter": (cluster(3, leader=TARGET, down=("2",), progress=raft_progress(m1=7, m2=9, m3=9)), "1"),
+    "never a learner": (
+        cluster(2, learner(), leader="1", progress={**raft_progress(m1=9, m2=7), NEW_ID: raft_progress(m9=9)["9"]}),
+        "2",
+    ),
+    "never a voter without leader": (
         cluster(
             3, leader=TARGET, statuses={n: member_status(n, leader=lead) for n, lead in zip("123", "303", strict=True)}
         ),
         "1",
     ),
-    "by its own word, where raft's is not known": (
+    "by applied index without Raft progress": (
         cluster(
             3,
             leader=TARGET,
@@ -277,44 +308,44 @@ HEIRS = {
         ),
         "2",
     ),
-    "the one that has just joined comes last": (
-        cluster(3, JOINED, leader=TARGET, progress={**at(m1=7, m2=8, m3=9), NEW_ID: at(m9=9)["9"]}),
+    "new member is last choice": (
+        cluster(
+            3, NEW_VOTER, leader=TARGET, progress={**raft_progress(m1=7, m2=8, m3=9), NEW_ID: raft_progress(m9=9)["9"]}
+        ),
         "2",
     ),
-    "the one that has just joined, where there is no other": (
-        cluster(3, JOINED, leader=TARGET, down=("1", "2")),
+    "new member if it is the only choice": (
+        cluster(3, NEW_VOTER, leader=TARGET, down=("1", "2")),
         NEW_ID,
     ),
 }
 
 
-@pytest.mark.parametrize("case", HEIRS)
-def test_heir(case):
-    """Who gets leadership?"""
-    status, expected = HEIRS[case]
-    heir = transferee(status, context(status.leader))
-    assert heir
-    assert expected == heir.id
+@pytest.mark.parametrize("case", TRANSFEREES)
+def test_transferee_selection(case):
+    status, expected = TRANSFEREES[case]
+    chosen = transferee(status, context(status.leader))
+    assert chosen
+    assert expected == chosen.id
 
 
-def test_no_heir():
-    """A single voter has nobody to hand over to."""
+def test_single_voter_has_no_transferee():
     assert transferee(cluster(1, learner()), context("1")) is None
 
 
-# ---- afterwards ----
+# ---- Verification ----
 
-GONE = {
-    "gone": (cluster(2), Done()),
-    "still listed": (cluster(3), "still shows the member"),
-    "gone, lists differ": (cluster(2, list_conflicts=("2 lists more",)), "voters disagree"),
-    "gone, and nobody leads": (cluster(2, leader=""), "no leader"),
-    "gone, and still taken for the leader": (cluster(2, leader=TARGET), "leader 3 does not answer"),
+VERIFY = {
+    "removed": (cluster(2), Done()),
+    "still listed": (cluster(3), (Code.AWAITING_CONFIRMATION,)),
+    "member lists differ": (cluster(2, list_conflicts=("2 lists more",)), (Code.MEMBER_LISTS_DIFFER, "2 lists more")),
+    "no leader": (cluster(2, leader=""), (Code.NO_LEADER,)),
+    "still reported as leader": (cluster(2, leader=TARGET), (Code.LEADER_UNRESPONSIVE, "leader 3 is unresponsive")),
 }
 
 
-@pytest.mark.parametrize("case", GONE)
-def test_gone(case):
-    """When is a removal complete? When every list says so, and a leader answers."""
-    status, expected = GONE[case]
-    check(evaluate("gone", status, going()), expected)
+@pytest.mark.parametrize("case", VERIFY)
+def test_evaluate_removal_verified(case):
+    """A removal is complete once no voter lists the member, and a leader responds."""
+    status, expected = VERIFY[case]
+    assert_verdict(evaluate("gone", status, removal_context()), expected)

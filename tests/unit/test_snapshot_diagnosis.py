@@ -1,18 +1,19 @@
-"""Why a snapshot does not arrive, from the leader's count of failures and from the time."""
+"""Tests for diagnosing a snapshot that does not arrive, from the leader's failure count and the elapsed time."""
 
 from __future__ import annotations
 
 from status_builders import NEW_ID, cluster, context, learner
 
 from activities.waits import SnapshotDiagnosis
+from memberflow.membership.codes import Code
 from memberflow.membership.model import RaftProgress
 from memberflow.membership.verdicts import Wait
 
-RECEIVES = Wait("the learner receives a snapshot", phase="receiving snapshot")
+RECEIVING = Wait("the learner is receiving a snapshot", code=Code.RECEIVING_SNAPSHOT, phase="receiving snapshot")
 
 
-class Leader:
-    """It has failed to send so many snapshots."""
+class StubLeader:
+    """A leader that reports this many failed snapshot sends."""
 
     def __init__(self, failures=0):
         self.failures = failures
@@ -21,42 +22,50 @@ class Leader:
         return self.failures
 
 
-def look(state="StateSnapshot"):
+def make_status(state="StateSnapshot"):
     status = cluster(3, learner(name=""))
     return cluster(3, learner(name=""), progress={**status.progress, NEW_ID: RaftProgress(0, state)})
 
 
-def test_a_count_that_grows_is_the_reason():
-    """It begins anew with each leader, so an old number is none. It passes once no snapshot fails any more."""
-    sending, leader = SnapshotDiagnosis(context(NEW_ID)), Leader(28)
-    assert sending.explain(leader, look(), 0, 0, RECEIVES) == RECEIVES
+def test_growing_failure_count_is_reported():
+    """
+    The count is cumulative for each leader, so only an increase matters.
+
+    The diagnosis clears once sends stop failing.
+    """
+    diagnosis, leader = SnapshotDiagnosis(context(NEW_ID)), StubLeader(28)
+    assert diagnosis.explain(leader, make_status(), 0, 0, RECEIVING) == RECEIVING
     leader.failures = 43
-    told = sending.explain(leader, look(), 5, 5, RECEIVES)
-    assert told.stuck
-    assert told.message == (
-        "the leader failed to send the snapshot 43 times: does etcd-1 reach http://10.0.0.9:2380, also with large "
-        "packets (MTU)? Is there room on the disk of etcd-9?"
+    wait = diagnosis.explain(leader, make_status(), 5, 5, RECEIVING)
+    assert (wait.code, wait.stuck) == (Code.SNAPSHOT_FAILING, True)
+    assert wait.message == (
+        "the leader failed to send the snapshot 43 times; check that etcd-1 can reach http://10.0.0.9:2380, including "
+        "with large packets (MTU), and that etcd-9 has free disk space"
     )
-    assert sending.explain(leader, look("StateReplicate"), 6, 6, RECEIVES) == RECEIVES
-    assert sending.explain(leader, look(), 40, 40, RECEIVES) == RECEIVES
+    assert diagnosis.explain(leader, make_status("StateReplicate"), 6, 6, RECEIVING) == RECEIVING
+    assert diagnosis.explain(leader, make_status(), 40, 40, RECEIVING) == RECEIVING
 
 
-def test_a_learner_that_ends_in_the_middle():
-    """Again and again, minutes apart: most likely systemd, which is told while the next snapshot is on its way."""
-    sending, leader = SnapshotDiagnosis(context(NEW_ID)), Leader()
-    told = {}
+def test_periodic_failures_suggest_systemd_start_timeout():
+    """
+    Failures that are minutes apart usually mean that systemd kills the learner.
+
+    The diagnosis persists between them.
+    """
+    diagnosis, leader = SnapshotDiagnosis(context(NEW_ID)), StubLeader()
+    messages = {}
     for now in range(0, 300, 5):
         leader.failures = now // 100
-        told[now] = sending.explain(leader, look(), now, now, RECEIVES).message
-    assert told[100].startswith("the leader failed to send the snapshot once: ")
-    assert told[200].startswith("etcd-9 ends in the middle of its snapshot, every 100 s. systemd kills")
-    assert "TimeoutStartSec=infinity" in told[295]
+        messages[now] = diagnosis.explain(leader, make_status(), now, now, RECEIVING).message
+    assert messages[100].startswith("the leader failed to send the snapshot once; ")
+    assert messages[200].startswith("etcd-9 exits partway through its snapshot every 100s. systemd kills")
+    assert "TimeoutStartSec=infinity" in messages[295]
 
 
-def test_a_path_that_swallows_large_packets():
-    """Nothing is counted there, and a slow snapshot looks the same. So it is only said, and the stall clock rests."""
-    sending = SnapshotDiagnosis(context(NEW_ID))
-    assert sending.explain(Leader(), look(), 59, 59, RECEIVES) == RECEIVES
-    told = sending.explain(Leader(), look(), 61, 61, RECEIVES)
-    assert told.message.endswith(": the path from etcd-1 to etcd-9 may swallow large packets (MTU)")
-    assert not told.stuck
+def test_slow_snapshot_suggests_mtu_problem():
+    """Dropped packets cause no failures and look like a slow transfer, so the wait does not count as stuck."""
+    diagnosis = SnapshotDiagnosis(context(NEW_ID))
+    assert diagnosis.explain(StubLeader(), make_status(), 59, 59, RECEIVING) == RECEIVING
+    wait = diagnosis.explain(StubLeader(), make_status(), 61, 61, RECEIVING)
+    assert wait.message.endswith("; the network path from etcd-1 to etcd-9 may be dropping large packets (MTU)")
+    assert (wait.code, wait.stuck) == (Code.SNAPSHOT_SLOW, False)

@@ -1,4 +1,4 @@
-"""Why a member does not start: from the answer at its peer URL, and the leader's view of it."""
+"""Tests for diagnosing a member that has not started, from a probe of its peer URL and the leader's view of it."""
 
 from __future__ import annotations
 
@@ -10,6 +10,7 @@ from status_builders import CLUSTER_ID, NEW_ID, NEW_URL, cluster, context, learn
 from activities.status_checks import evaluate
 from activities.waits import StartupDiagnosis, explain_unresponsive_learner
 from memberflow.membership.allow import Allow
+from memberflow.membership.codes import Code
 from memberflow.membership.etcd_errors import EtcdError, Kind
 from memberflow.membership.join_rules import diagnose_not_started
 from memberflow.membership.model import RaftProgress
@@ -18,108 +19,116 @@ from memberflow.membership.verdicts import Wait
 from memberflow.messages.activity_io import StepInput
 
 REFUSED = EtcdError(Kind.Unreachable, f"{NEW_URL}: connection refused")
-GUARDED = EtcdError(Kind.ClientCertRequired, "certificate required")
-NOT_STARTED = Wait("member etcd-9 has not started", phase="not started")
+NO_RESPONSE = f"its peer URL does not respond ({REFUSED})"
+CERT_REQUIRED = EtcdError(Kind.ClientCertRequired, "certificate required")
+NOT_STARTED = Wait("etcd-9 has not started", code=Code.MEMBER_NOT_STARTED, phase="not started")
 
 
-def seen(state=""):
-    """A look at a learner that has not started, which the leader has in this state."""
+def make_status(state=""):
+    """Return a status with a learner that has not started, and that the leader reports in this Raft state."""
     status = cluster(3, learner(name=""))
     return cluster(3, learner(name=""), progress={**status.progress, NEW_ID: RaftProgress(0, state)} if state else {})
 
 
 @pytest.mark.parametrize(
-    ("state", "answer", "expected"),
+    ("state", "probe_result", "expected"),
     [
-        ("StateProbe", REFUSED, f"{REFUSED}, and the leader gets no answer from it: is etcd running there?"),
-        ("StateReplicate", REFUSED, f"{REFUSED}, and the leader reaches it: is etcd running there?"),
-        ("", REFUSED, f"{REFUSED}, and the leader does not show it: is etcd running there?"),
-        ("StateProbe", "beef", "another cluster (beef) answers at its peer URL, so it was started with"),
+        ("StateProbe", REFUSED, f"{NO_RESPONSE}, and the leader gets no response from it. Start etcd there"),
+        ("StateReplicate", REFUSED, f"{NO_RESPONSE}, and the leader can reach it. Start etcd there"),
+        ("", REFUSED, f"{NO_RESPONSE}, and the leader reports no progress for it. Start etcd there"),
+        ("StateProbe", "beef", "a different cluster (beef) responds at its peer URL, so it was started with"),
         (
             "StateProbe",
             CLUSTER_ID,
-            "it answers this worker at its peer URL, and the leader gets no answer from it: can the voters reach this",
+            (
+                "it responds to this worker at its peer URL, and the leader gets no response from it. "
+                "Check that the voters can reach this URL"
+            ),
         ),
     ],
 )
-def test_the_reason(state, answer, expected):
-    """Each has another thing to check."""
-    assert diagnose_not_started(seen(state), context(NEW_ID), answer).startswith(expected)
+def test_diagnosis_depends_on_probe_result_and_leader_view(state, probe_result, expected):
+    assert diagnose_not_started(make_status(state), context(NEW_ID), probe_result).startswith(expected)
 
 
-def test_a_server_that_wants_a_certificate():
-    """Without its values, etcd makes a cluster of its own. Where peers use TLS, it does not even say that."""
-    told = diagnose_not_started(seen("StateProbe"), context(NEW_ID), GUARDED, ("CN=etcd", "CN=etcd"))
-    assert "most likely a cluster of its own, started without the values of `memberflow env prod etcd-9`" in told
+def test_client_certificate_error_suggests_missing_member_env():
+    """
+    Without its member env, etcd forms its own cluster.
+
+    With peer TLS, the probe cannot even read that cluster's ID.
+    """
+    message = diagnose_not_started(make_status("StateProbe"), context(NEW_ID), CERT_REQUIRED, ("CN=etcd", "CN=etcd"))
+    assert "started without the member env from `memberflow env prod etcd-9` and formed its own cluster" in message
 
 
-def test_a_certificate_of_another_authority():
-    """Who issued it is no guess."""
-    told = diagnose_not_started(seen("StateProbe"), context(NEW_ID), GUARDED, ("CN=etcd (key 1)", "CN=etcd (key 2)"))
-    assert told.startswith(
-        "its peer certificate was issued by CN=etcd (key 1), and those of the voters by CN=etcd (key 2)"
+def test_certificate_from_other_ca_is_reported():
+    message = diagnose_not_started(
+        make_status("StateProbe"), context(NEW_ID), CERT_REQUIRED, ("CN=etcd (key 1)", "CN=etcd (key 2)")
+    )
+    assert message.startswith(
+        "its peer certificate was issued by CN=etcd (key 1), but the voters' certificates by CN=etcd (key 2)"
     )
 
 
-def test_a_log_that_the_new_member_cannot_read():
-    """Voters that came from 3.5 keep entries in its form, until a snapshot takes their place."""
+def test_legacy_log_hint_is_given_only_on_3_6():
+    """Voters that were upgraded from 3.5 keep entries in the old format until a snapshot replaces them."""
     old = cluster(3, learner(name=""), statuses={"1": member_status("1", version="3.6.16")})
-    assert "`unmarshal should never fail` is etcd 3.7" in diagnose_not_started(old, context(NEW_ID), REFUSED)
-    assert "unmarshal" not in diagnose_not_started(seen(), context(NEW_ID), REFUSED)
+    assert "`unmarshal should never fail`, etcd 3.7 cannot read" in diagnose_not_started(old, context(NEW_ID), REFUSED)
+    assert "unmarshal" not in diagnose_not_started(make_status(), context(NEW_ID), REFUSED)
 
 
 @pytest.mark.parametrize(
-    ("url", "told"),
+    ("url", "code", "expected"),
     [
-        (
-            "http://0.0.0.0:2379",
-            "the learner does not answer: it advertises http://0.0.0.0:2379, which is not an address",
-        ),
+        ("http://0.0.0.0:2379", Code.CLIENT_URL_UNUSABLE, "advertises http://0.0.0.0:2379, which is not an address"),
         (
             "http://localhost:2379",
-            "the learner does not answer: it advertises http://localhost:2379, which only its own",
+            Code.CLIENT_URL_UNUSABLE,
+            "advertises http://localhost:2379, which is reachable only from its own machine",
         ),
-        ("http://10.0.0.9:2379", "the learner does not answer: DeadlineExceeded"),
+        ("http://10.0.0.9:2379", Code.AWAITING_CLIENT_PORT, "waiting for the learner's client port (DeadlineExceeded)"),
     ],
 )
-def test_a_learner_at_a_client_url_that_leads_nowhere(url, told):
-    """It has caught up, and nobody can ask it."""
+def test_unusable_client_url_explains_unresponsive_learner(url, code, expected):
+    """The learner has caught up, but its status cannot be queried."""
     status = cluster(3, replace(learner(), client_urls=(url,)), down=(NEW_ID,))
-    look = evaluate(status, StepInput("promote_learner", context(NEW_ID)))
-    assert explain_unresponsive_learner(look, look.verdict, NEW_ID).message.startswith(told)
+    result = evaluate(status, StepInput("promote_learner", context(NEW_ID)))
+    wait = explain_unresponsive_learner(result, result.verdict, NEW_ID)
+    assert wait.code == code
+    assert expected in wait.message
 
 
-class Peer:
-    """The peer port of a member that does not run. It counts the questions."""
+class ClosedPeerPort:
+    """The peer port of a member that is not running. It counts the probes."""
 
     def __init__(self):
-        self.asked = 0
+        self.probes = 0
 
     def peer_cluster_id(self, urls):
-        self.asked += 1
+        self.probes += 1
         raise EtcdError(Kind.Unreachable, f"{urls[0]}: connection refused")
 
 
-def test_it_is_asked_now_and_then():
-    """Not in the seconds in which every member starts, and not at every look afterwards."""
-    peer, absence = Peer(), StartupDiagnosis(context(NEW_ID), Allow)
-    waits = [absence.explain(peer, seen("StateProbe"), waited, NOT_STARTED) for waited in (0, 14, 15, 16, 31)]
+def test_peer_url_is_probed_periodically():
+    """It is not probed during a normal startup, nor at every status check afterward."""
+    peer, diagnosis = ClosedPeerPort(), StartupDiagnosis(context(NEW_ID), Allow)
+    waits = [diagnosis.explain(peer, make_status("StateProbe"), waited, NOT_STARTED) for waited in (0, 14, 15, 16, 31)]
     assert [wait.message == NOT_STARTED.message for wait in waits] == [True, True, False, False, False]
-    assert (peer.asked, str(REFUSED) in waits[-1].message) == (2, True)
-    replicating = Wait("the learner is 5 raft entries behind", phase="replicating")
-    assert absence.explain(peer, seen("StateReplicate"), 60, replicating) == replicating
+    assert [wait.code for wait in waits] == [Code.MEMBER_NOT_STARTED] * 2 + [Code.MEMBER_START_OVERDUE] * 3
+    assert (peer.probes, str(REFUSED) in waits[-1].message) == (2, True)
+    replicating = Wait("the learner is 5 Raft entries behind", code=Code.CATCHING_UP, phase="replicating")
+    assert diagnosis.explain(peer, make_status("StateReplicate"), 60, replicating) == replicating
 
 
-def test_a_peer_url_that_the_file_does_not_allow_is_not_dialled():
-    """The worker's own network must not be searched with a request."""
-    peer = Peer()
-    absence = StartupDiagnosis(context(NEW_ID), lambda: Allow(peer_urls=("https://*.example.com:2380",)))
-    assert absence.explain(peer, seen("StateProbe"), 60, NOT_STARTED) == NOT_STARTED
-    assert peer.asked == 0
+def test_disallowed_peer_url_is_not_probed():
+    """Otherwise, requests could be used to scan the worker's network."""
+    peer = ClosedPeerPort()
+    diagnosis = StartupDiagnosis(context(NEW_ID), lambda: Allow(peer_urls=("https://*.example.com:2380",)))
+    assert diagnosis.explain(peer, make_status("StateProbe"), 60, NOT_STARTED) == NOT_STARTED
+    assert peer.probes == 0
 
 
-def test_a_short_start_timeout_is_explained_too():
-    """The reason is known before the clock rings."""
-    peer, absence = Peer(), StartupDiagnosis(context(NEW_ID, Policy(start_timeout="8s")), Allow)
-    assert absence.explain(peer, seen("StateProbe"), 3, NOT_STARTED) == NOT_STARTED
-    assert str(REFUSED) in absence.explain(peer, seen("StateProbe"), 4, NOT_STARTED).message
+def test_diagnosis_is_ready_before_short_start_timeout():
+    peer, diagnosis = ClosedPeerPort(), StartupDiagnosis(context(NEW_ID, Policy(start_timeout="8s")), Allow)
+    assert diagnosis.explain(peer, make_status("StateProbe"), 3, NOT_STARTED) == NOT_STARTED
+    assert str(REFUSED) in diagnosis.explain(peer, make_status("StateProbe"), 4, NOT_STARTED).message

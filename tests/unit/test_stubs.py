@@ -1,4 +1,4 @@
-"""The committed stubs are what `make stubs` would generate, as etcd's own `verify_genproto` asks of its."""
+"""The committed gRPC stubs must match the output of `make stubs`, as etcd's own `verify_genproto` checks."""
 
 from __future__ import annotations
 
@@ -16,38 +16,40 @@ MAKEFILE = (ROOT / "Makefile").read_text()
 
 
 def protos():
-    """What the Makefile generates from."""
-    found = re.search(r"^STUBS := (.+)$", MAKEFILE, re.MULTILINE)
-    assert found, "the Makefile names no STUBS"
-    return found[1].split()
+    """Return the .proto files that the Makefile lists."""
+    match = re.search(r"^STUBS := (.+)$", MAKEFILE, re.MULTILINE)
+    assert match, "the Makefile does not define STUBS"
+    return match[1].split()
 
 
-def generate(folder):
-    """Runs the command of the Makefile's target, with another folder to put the files in."""
-    found = re.search(r"^\t.*python (-m grpc_tools\.protoc .*) \$\(STUBS\)$", MAKEFILE, re.MULTILINE)
-    assert found, "the Makefile's target `stubs` runs no protoc"
-    command = [word.replace("_out=.", f"_out={folder}") for word in shlex.split(found[1])]
-    ran = subprocess.run([sys.executable, *command, *protos()], cwd=ROOT, capture_output=True, text=True, check=False)
-    assert ran.returncode == 0, ran.stderr
-    return folder / STUBS.relative_to(ROOT)
+def generate(directory):
+    """Run the command of the Makefile's `stubs` target with a different output directory."""
+    match = re.search(r"^\t.*python (-m grpc_tools\.protoc .*) \$\(STUBS\)$", MAKEFILE, re.MULTILINE)
+    assert match, "the Makefile's `stubs` target does not run protoc"
+    command = [word.replace("_out=.", f"_out={directory}") for word in shlex.split(match[1])]
+    result = subprocess.run(
+        [sys.executable, *command, *protos()], cwd=ROOT, capture_output=True, text=True, check=False
+    )
+    assert result.returncode == 0, result.stderr
+    return directory / STUBS.relative_to(ROOT)
 
 
-def generated(folder):
-    return {path.name: path.read_text() for path in folder.glob("*_pb2*.py*")}
+def read_stubs(directory):
+    return {path.name: path.read_text() for path in directory.glob("*_pb2*.py*")}
 
 
-def test_every_proto_is_generated_from():
-    """One that the Makefile forgets would keep its old stubs for ever."""
+def test_makefile_lists_every_proto_file():
+    """The stubs of a file that the Makefile omits would never be regenerated."""
     assert sorted(protos()) == sorted(str(path.relative_to(ROOT)) for path in STUBS.glob("*.proto"))
 
 
-def test_the_stubs_are_fresh(tmp_path):
-    """None is stale, missing or left over from a .proto file that is gone."""
-    committed, fresh = generated(STUBS), generated(generate(tmp_path))
-    differ = sorted(name for name in committed.keys() | fresh.keys() if committed.get(name) != fresh.get(name))
-    if differ:
+def test_stubs_are_up_to_date(tmp_path):
+    """No stub is stale, missing or left over from a deleted .proto file."""
+    committed, fresh = read_stubs(STUBS), read_stubs(generate(tmp_path))
+    stale = sorted(name for name in committed.keys() | fresh.keys() if committed.get(name) != fresh.get(name))
+    if stale:
         pytest.fail(
-            f"these stubs are not what their .proto files and today's grpcio-tools make: {', '.join(differ)}; "
-            "run `make stubs` and commit what it writes",
+            f"these stubs differ from what the installed grpcio-tools generates: {', '.join(stale)}; "
+            "run `make stubs` and commit the result",
             pytrace=False,
         )

@@ -1,4 +1,4 @@
-"""Voters that do not answer: the leader's acknowledged entries tell whether they live."""
+"""Tests for classifying unresponsive voters by whether they acknowledge the leader's entries."""
 
 from __future__ import annotations
 
@@ -11,13 +11,14 @@ from status_builders import cluster
 from memberflow.cli.status import summarize_health
 from memberflow.etcd import client
 from memberflow.etcd.client import classify_unresponsive_voters
+from memberflow.membership.codes import Code
 from memberflow.membership.etcd_errors import EtcdError, Kind
 from memberflow.membership.model import Member, RaftProgress
 from memberflow.membership.verdicts import describe_unresponsive_voter
 
 
-class Raft:
-    """A leader's view, and the followers that acknowledge its entries."""
+class FakeRaft:
+    """The leader's view of its followers. Only those in `alive` acknowledge entries."""
 
     def __init__(self, *alive: str, states=None) -> None:
         self.alive = alive
@@ -34,92 +35,102 @@ class Raft:
             self.match[member] += 1
 
 
-def heard(raft, status=None, seconds=5.0, **changes):
-    """The voters that live, and those that may live."""
+def classify(raft, status=None, seconds=5.0, **changes):
+    """Return the IDs of the voters that are up via the leader, and of those whose state is unknown."""
     status = replace(status or cluster(3, down=("3",)), **{"progress": raft.progress(), **changes})
-    seen = classify_unresponsive_voters(status, raft.progress, raft.commit, time.monotonic() + seconds)
-    return seen.up_via_leader, seen.unknown_voters
+    classified = classify_unresponsive_voters(status, raft.progress, raft.commit, time.monotonic() + seconds)
+    return classified.up_via_leader, classified.unknown_voters
 
 
-def test_a_voter_whose_log_moves_lives():
-    """One entry, and its acknowledgement, after the question."""
-    raft = Raft("1", "2", "3")
-    assert (heard(raft), raft.commits) == ((("3",), ()), 1)
+def test_voter_that_acknowledges_new_entry_is_up_via_leader():
+    raft = FakeRaft("1", "2", "3")
+    assert (classify(raft), raft.commits) == ((("3",), ()), 1)
 
 
-def test_a_voter_that_froze_is_down(monkeypatch):
-    """Raft still replicates to it, and its log stands still."""
+def test_frozen_voter_is_down(monkeypatch):
+    """Raft still replicates to it, but its match index does not advance."""
     monkeypatch.setattr(client, "ACK_TIMEOUT", 0.05)
-    assert heard(Raft("1", "2")) == ((), ())
+    assert classify(FakeRaft("1", "2")) == ((), ())
 
 
-def test_a_voter_whose_connection_broke_is_down_at_once():
-    """The leader's own word is enough, so that a dead voter costs no entry at each look."""
-    raft = Raft("1", "2", states={"3": "StateProbe"})
-    assert (heard(raft), raft.commits) == (((), ()), 0)
+def test_disconnected_voter_is_down_without_commit():
+    """The leader's Raft state is enough, so a dead voter does not cost an entry at every status check."""
+    raft = FakeRaft("1", "2", states={"3": "StateProbe"})
+    assert (classify(raft), raft.commits) == (((), ()), 0)
 
 
-def test_without_the_leaders_word_nothing_is_known():
-    """Its page cannot be read, it does not commit, no time is left."""
-    raft, gone = Raft("1", "2", "3"), Raft("1", "2", "3")
+def test_voter_state_is_unknown_without_evidence_from_leader():
+    """The leader's `/debug/vars` is unavailable, the commit fails, or the deadline expires."""
+    raft, failing = FakeRaft("1", "2", "3"), FakeRaft("1", "2", "3")
 
-    def fails() -> None:
-        raise EtcdError(Kind.Unreachable, "it is gone")
+    def fail() -> None:
+        raise EtcdError(Kind.Unreachable, "connection refused")
 
-    gone.commit = fails
-    assert heard(raft, progress={}) == ((), ("3",))
-    assert heard(gone) == ((), ("3",))
-    assert heard(Raft("1", "2"), seconds=0.05) == ((), ("3",))
+    failing.commit = fail
+    assert classify(raft, progress={}) == ((), ("3",))
+    assert classify(failing) == ((), ("3",))
+    assert classify(FakeRaft("1", "2"), seconds=0.05) == ((), ("3",))
 
 
-def test_a_leader_out_of_reach_lives():
-    """Another voter's linearizable list went through it. Without such a list nothing is known."""
+def test_unreachable_leader_is_up_if_linearizable_read_succeeded():
+    """Another voter's linearizable read went through the leader. Without such a read, its state is unknown."""
     status = cluster(3, down=("1",))
-    assert heard(Raft("1", "2"), status, progress={}) == (("1",), ())
-    assert heard(Raft("1", "2"), status, progress={}, readers=()) == ((), ("1",))
+    assert classify(FakeRaft("1", "2"), status, progress={}) == (("1",), ())
+    assert classify(FakeRaft("1", "2"), status, progress={}, readers=()) == ((), ("1",))
 
 
-def test_nothing_is_asked_where_every_voter_answers():
-    """And nothing is concluded without a leader."""
-    raft = Raft("1", "2", "3")
+def test_nothing_is_committed_if_all_voters_respond_or_none_leads():
+    raft = FakeRaft("1", "2", "3")
     for status in (cluster(3), replace(cluster(3, down=("3",)), leader="")):
-        assert heard(raft, status) == ((), ())
+        assert classify(raft, status) == ((), ())
     assert raft.commits == 0
 
 
 @pytest.mark.parametrize(
-    ("status", "told"),
+    ("status", "expected"),
     [
-        (cluster(3), "One may die."),
-        (cluster(3, down=("3",)), "One is down: none more may die."),
-        (cluster(3, down=("2", "3"), up_via_leader=("2",), unknown_voters=("3",)), "Two do not answer: none may die."),
-        (cluster(5, down=("4", "5"), unknown_voters=("5",)), "One is down and one does not answer: none more may die."),
+        (cluster(3), "3/3 voters healthy, failure tolerance 1"),
+        (cluster(3, down=("3",)), "2/3 voters healthy, failure tolerance 0"),
+        (
+            cluster(3, down=("2", "3"), up_via_leader=("2",), unknown_voters=("3",)),
+            "1/3 voters healthy, 1 up (via leader), failure tolerance 0",
+        ),
+        (cluster(5, down=("4", "5"), unknown_voters=("5",)), "3/5 voters healthy, failure tolerance 0"),
     ],
 )
-def test_the_first_line_counts_every_voter_that_is_silent(status, told):
-    """Whoever reads no further must not take the cluster for a healthy one."""
-    assert summarize_health(status).endswith(f", etcd 3.7.1. {told}")
+def test_health_summary_counts_no_unresponsive_voter_as_healthy(status, expected):
+    """An operator who reads only the first line must not mistake the cluster for a healthy one."""
+    assert summarize_health(status) == f"{expected}, etcd 3.7.1"
 
 
 UNSTARTED = Member("b", "", ("http://10.0.0.9:2380",), (), is_learner=False)
 
 
 @pytest.mark.parametrize(
-    ("status", "told"),
+    ("status", "code", "message", "command"),
     [
         (
             cluster(3, down=("3",)),
-            "etcd-3 does not answer: DeadlineExceeded. Start it again, or `memberflow replace prod",
+            Code.VOTER_DOWN,
+            "etcd-3 is down (DeadlineExceeded)",
+            "restart it, or replace it: `memberflow replace prod etcd-3",
         ),
-        (cluster(3, down=("3",), up_via_leader=("3",)), "etcd-3 does not answer: DeadlineExceeded"),
+        (
+            cluster(3, down=("3",), up_via_leader=("3",)),
+            Code.VOTER_UNREACHABLE,
+            "etcd-3 is up according to the leader, but this worker cannot reach it (DeadlineExceeded)",
+            None,
+        ),
         (
             cluster(2, UNSTARTED),
-            "b was added as a voter, and never started: `memberflow join prod NAME --peer-url http",
+            Code.VOTER_NEVER_STARTED,
+            "b was added as a voter and has never started",
+            "`memberflow join prod NAME --peer-url http",
         ),
     ],
 )
-def test_what_a_person_reads_of_a_silent_voter(status, told):
-    """Where it is down, with the next command. One that lives needs none."""
-    text = describe_unresponsive_voter("prod", status, status.voters[-1])
-    assert text.startswith(told)
-    assert ("memberflow" in text) == ("memberflow" in told)
+def test_unresponsive_voter_warning(status, code, message, command):
+    """The hint gives a command only if the voter is down or has never started."""
+    warning = describe_unresponsive_voter("prod", status, status.voters[-1])
+    assert (warning.code, warning.message) == (code, message)
+    assert command in warning.hint if command else "memberflow" not in warning.hint

@@ -1,4 +1,4 @@
-"""Members that left, and that etcd lists again (etcd#20967)."""
+"""Tests for zombie members: removed members that etcd lists again (etcd#20967)."""
 
 from __future__ import annotations
 
@@ -26,28 +26,28 @@ from memberflow.membership.removal_rules import evaluate_removal
 from memberflow.membership.verdicts import Done, Ready, Refuse
 from memberflow.messages.apply import DesiredMember
 
-LEFT = replace(voter(4), is_zombie=True)
-#: It has the URLs of a member that lives.
-SHARED = replace(voter(3), id="4", name="old", is_zombie=True)
+ZOMBIE = replace(voter(4), is_zombie=True)
+#: A zombie that has the same URLs as a live member.
+ZOMBIE_WITH_LIVE_URLS = replace(voter(3), id="4", name="old", is_zombie=True)
 
 
-def test_they_have_no_vote():
-    """Four voters, one of them down, could spare none."""
-    status = cluster(3, LEFT, down=["4"])
+def test_zombie_does_not_count_as_voter():
+    """If it did, four voters with one down would have failure tolerance 0."""
+    status = cluster(3, ZOMBIE, down=["4"])
     assert (len(status.voters), failure_tolerance(status), status.down_voters) == (3, 1, ())
 
 
-def test_nothing_removes_them():
-    """To remove one of them makes every member panic."""
-    verdict = evaluate_removal(cluster(3, LEFT), context("4", force=True))
+def test_zombie_removal_is_refused_even_with_force():
+    """Removing a zombie makes every member panic."""
+    verdict = evaluate_removal(cluster(3, ZOMBIE), context("4", force=True))
     assert isinstance(verdict, Refuse)
     assert verdict.code == Failure.ZOMBIE_MEMBER
-    assert "`etcdctl downgrade enable 3.5`" in verdict.hint  # 3.5 ends at its start otherwise (tried)
+    assert "`etcdctl downgrade enable 3.5`" in verdict.hint  # without it, 3.5 exits at startup (tested)
 
 
-def test_their_name_is_free_and_their_address_is_not():
-    """etcd itself refuses a peer URL that it lists."""
-    status = cluster(3, LEFT)
+def test_zombie_name_can_be_reused_but_peer_url_cannot():
+    """etcd itself rejects a peer URL that it lists."""
+    status = cluster(3, ZOMBIE)
     assert isinstance(evaluate_add(status, context(name="etcd-4")), Ready)
     verdict = evaluate_add(status, context(name="etcd-4", url="http://10.0.0.4:2380"))
     assert isinstance(verdict, Refuse)
@@ -55,56 +55,58 @@ def test_their_name_is_free_and_their_address_is_not():
 
 
 @pytest.mark.parametrize(
-    ("status", "why"),
+    ("status", "expected"),
     [
-        (cluster(3, LEFT, down=["3", "4"]), "etcd counts it as a silent voter"),
-        (cluster(3, SHARED), "no new member could start"),
+        (cluster(3, ZOMBIE, down=["3", "4"]), "etcd counts it as a voter that is down"),
+        (cluster(3, ZOMBIE_WITH_LIVE_URLS), "no new member could start"),
     ],
 )
-def test_a_replacement_is_refused_before_it_stops_half_way(status, why):
-    """The dead voter would go, and then etcd would take no successor."""
-    refused = first_refusal(
+def test_replacement_blocked_by_zombie_is_refused_up_front(status, expected):
+    """Otherwise, the old member would be removed, and the new member could not join."""
+    refusal = first_refusal(
         replace_checks(status, replace_request("etcd-3" if "3" in status.unresponsive else "etcd-2"))
     )
-    assert refused
-    assert refused.code == Failure.ZOMBIE_MEMBER
-    assert why in refused.message
+    assert refusal
+    assert refusal.code == Failure.ZOMBIE_MEMBER
+    assert expected in refusal.message
 
 
-def test_who_has_their_address_is_judged_as_any_member():
-    """The live member at that address has joined, is the one of a list, and is not asked while it is removed."""
-    status = cluster(3, SHARED)
+def test_live_member_sharing_zombie_urls_is_treated_normally():
+    status = cluster(3, ZOMBIE_WITH_LIVE_URLS)
     joining = context(name="etcd-3", url="http://10.0.0.3:2380")
     assert evaluate_add(status, joining) == Done("3")
     assert find_joined_member(status, joining) == voter(3)
     assert status.endpoints_of("3") == ("http://10.0.0.3:2379",)
 
 
-def test_a_name_means_the_member_that_is_there():
-    """Hosts keep their names for years, and join again under them."""
-    namesake = replace(LEFT, name="etcd-3")
+def test_name_selects_live_member_over_zombie():
+    """Hosts keep their names for years, and rejoin under them."""
+    namesake = replace(ZOMBIE, name="etcd-3")
     assert find_members(cluster(3, namesake), "etcd-3") == (voter(3),)
     assert find_members(cluster(3, namesake), "4") == (namesake,)
 
 
-def test_they_are_no_members_of_a_list():
-    """A list that names one of them is not reached yet, and its name is free for another machine."""
+def test_zombie_does_not_satisfy_desired_member():
+    """Its name is also free for a different machine."""
     for url in ("http://10.0.0.4:2380", "http://10.0.0.9:2380"):
-        wanted = [DesiredMember(name=m.name, peer_urls=m.peer_urls) for m in cluster(3).members]
-        wanted.append(DesiredMember(name="etcd-4", peer_urls=(url,)))
-        way = plan_changes(cluster(3, LEFT), wanted, LOOSE, prune=False)
-        assert [step.what for step in way.steps] == ["etcd-4 joins"]
+        desired = [DesiredMember(name=m.name, peer_urls=m.peer_urls) for m in cluster(3).members]
+        desired.append(DesiredMember(name="etcd-4", peer_urls=(url,)))
+        plan = plan_changes(cluster(3, ZOMBIE), desired, LOOSE, prune=False)
+        assert [step.what for step in plan.steps] == ["Add etcd-4"]
 
 
-def test_who_may_have_left_goes_by_force_alone():
-    """Without the leader's `/debug/vars`, a dead voter looks like one that left, and that one would crash etcd."""
-    own = {i: member_status(i, version="3.6.16") for i in "123"}
-    silent = cluster(4, statuses=own, progress={}, unknown_voters=("4",))
-    for refused in (
-        first_refusal(replace_checks(silent, replace_request("etcd-4"))),
-        first_refusal(removal_checks(silent, context(policy=LOOSE), "etcd-4")),
+def test_possible_zombie_is_removed_only_with_force():
+    """
+    Without the leader's `/debug/vars`, a dead voter cannot be distinguished from a zombie, whose removal would crash
+    etcd.
+    """
+    statuses = {i: member_status(i, version="3.6.16") for i in "123"}
+    ambiguous = cluster(4, statuses=statuses, progress={}, unknown_voters=("4",))
+    for refusal in (
+        first_refusal(replace_checks(ambiguous, replace_request("etcd-4"))),
+        first_refusal(removal_checks(ambiguous, context(policy=LOOSE), "etcd-4")),
     ):
-        assert refused
-        assert "may have left before the upgrade" in refused.message
-    for status in (silent, cluster(4, down=["4"])):
-        assert first_refusal(removal_checks(status, context(policy=LOOSE), "etcd-4", force=status is silent)) is None
+        assert refusal
+        assert "may be a zombie member that was removed before the upgrade" in refusal.message
+    for status in (ambiguous, cluster(4, down=["4"])):
+        assert first_refusal(removal_checks(status, context(policy=LOOSE), "etcd-4", force=status is ambiguous)) is None
