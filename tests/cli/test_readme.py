@@ -1,4 +1,4 @@
-"""The README's way from a dead member to its successor, on members with TLS: each command, and each answer."""
+"""Replacing a dead member in a cluster with TLS prints the output that the README shows."""
 
 from __future__ import annotations
 
@@ -9,60 +9,69 @@ from pathlib import Path
 import pytest
 from machine import Machine
 
+from support.harness.core import eventually
 from support.harness.secure_cluster import SecureCluster
 
 ROOT = Path(__file__).parents[2]
 PAGES = "".join((ROOT / page).read_text() for page in ("README.md", "docs/clients.md"))
-# On stderr. The rest of each answer is on stdout.
-BEGINS = "Temporal and a worker start in the background, and end when unused.\n"
-SECONDS = re.compile(r"\(\d+\.\d s\)")
+DEV_SERVER_NOTICE = "Starting a local Temporal dev server and a worker. They stop when idle."
+# The lines of a transcript that go to stderr. All others go to stdout.
+STDERR_LINE = re.compile(
+    rf"^(?:{re.escape(DEV_SERVER_NOTICE)}|Running preflight checks|\[\d/\d\] .*| {{6}}.*)\n", re.MULTILINE
+)
+DURATION = re.compile(r"\(\d+\.\ds\)")
 
 
-def steps():
-    """The commands of the README and of the page that it leads to, each with its answer."""
+def transcripts():
+    """Yield each command in the pages' console blocks, with its output."""
     for block in re.findall(r"^```console\n(.*?)^```", PAGES, re.MULTILINE | re.DOTALL):
-        for step in re.split(r"^\$ ", block, flags=re.MULTILINE)[1:]:
-            yield step.partition("\n")[::2]
+        for transcript in re.split(r"^\$ ", block, flags=re.MULTILINE)[1:]:
+            yield transcript.partition("\n")[::2]
 
 
 @pytest.fixture
 def cluster(etcd_binary, tmp_path):
-    """Three voters with TLS, of which one is dead."""
-    made = SecureCluster(tmp_path, etcd_binary, days=300)
-    made.start(auth=False)
-    made.members[2].kill()
-    yield made
-    made.stop()
+    """Three voters with TLS, one of which is dead."""
+    cluster = SecureCluster(tmp_path, etcd_binary, days=300)
+    cluster.start(auth=False)
+    cluster.members[2].kill()
+    yield cluster
+    cluster.stop()
 
 
 @pytest.fixture
 def machine(harness, cluster):
-    """A machine where etcdctl works, without a clusters file."""
+    """A machine that is configured for etcdctl and has no clusters file."""
     machine, access = Machine(harness), cluster.access
-    given = {"CACERT": access.ca, "CERT": access.cert, "KEY": access.key, "ENDPOINTS": ",".join(access.endpoints)}
-    machine.env |= {f"ETCDCTL_{name}": str(value) for name, value in given.items()}
+    etcdctl = {"CACERT": access.ca, "CERT": access.cert, "KEY": access.key, "ENDPOINTS": ",".join(access.endpoints)}
+    machine.env |= {f"ETCDCTL_{name}": str(value) for name, value in etcdctl.items()}
     machine.env["MEMBERFLOW_CLUSTERS"] = str(machine.state / "clusters.toml")
     yield machine
     machine.destroy()
 
 
-def test_the_terminal_says_what_the_page_shows(machine, cluster):
-    """Word for word, but for addresses and seconds."""
-    new, file = cluster.new_member("etcd-4"), machine.state / "join.env"
-    cluster.members.append(new)
-    names = {
+def test_output_matches_readme(machine, cluster):
+    """Apart from addresses and durations, stdout matches exactly. stderr may have extra lines about retries."""
+    new_member, env_file = cluster.new_member("etcd-4"), machine.state / "join.env"
+    cluster.members.append(new_member)
+    substitutions = {
         **{f"https://10.0.0.1{number}:2379": m.client_url for number, m in enumerate(cluster.members, 1)},
-        "https://10.0.0.14:2380": new.peer_url,
+        "https://10.0.0.14:2380": new_member.peer_url,
         "/etc/memberflow/clusters.toml": machine.env["MEMBERFLOW_CLUSTERS"],
-        "join.env": str(file),
+        "join.env": str(env_file),
     }
-    asked = []
-    for step in steps():
-        command, answer = (re.sub("|".join(names), lambda found: names[found[0]], text) for text in step)
-        end = machine.run(*shlex.split(command)[1:])
-        assert (end.code, BEGINS in end.stderr) == (0, BEGINS in answer), end
-        assert SECONDS.sub("(1 s)", end.stdout) == SECONDS.sub("(1 s)", answer.replace(BEGINS, "").strip() + "\n"), end
-        asked.append(command.split()[1])
-        if file.exists() and new.process is None:
-            new.start(dict(line.split("=", 1) for line in file.read_text().splitlines()))
-    assert asked == ["setup", "replace", "watch", "status"]
+    subcommands = []
+    for transcript in transcripts():
+        command, output = (re.sub("|".join(substitutions), lambda m: substitutions[m[0]], text) for text in transcript)
+        arguments = shlex.split(command)[1:]
+        running = machine.command(*arguments)
+        if arguments[0] == "watch":
+            eventually(lambda running=running: "[3/5]" in running.stderr_so_far(), "watch to show the current step")
+            new_member.start(dict(line.split("=", 1) for line in env_file.read_text().splitlines()))
+        result = running.wait()
+
+        assert (result.code, DEV_SERVER_NOTICE in result.stderr) == (0, DEV_SERVER_NOTICE in output), result
+        assert DURATION.sub("(1s)", result.stdout) == DURATION.sub("(1s)", STDERR_LINE.sub("", output)), result
+        assert [line for line in STDERR_LINE.findall(output) if line not in result.stderr] == [], result
+        subcommands.append(arguments[0])
+    assert subcommands == ["setup", "replace", "watch", "status"]

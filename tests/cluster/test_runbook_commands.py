@@ -1,4 +1,4 @@
-"""Each command that docs/runbook.md names for etcd's texts, in a cluster where etcd says one of them."""
+"""The runbook's fixes for etcd's error messages and for a loss of quorum work on a cluster that has the problem."""
 
 from __future__ import annotations
 
@@ -22,20 +22,20 @@ from support.harness.core import Cluster, CommandResult, assert_exits_cleanly, e
 from support.harness.etcd_tools import tool
 
 PAGE = (Path(__file__).parents[2] / "docs" / "runbook.md").read_text()
-(TABLE,) = re.findall(r"^## What etcd and kubeadm say\n(.*?)^## ", PAGE, re.MULTILINE | re.DOTALL)
-COMMANDS = {command for row in TABLE.splitlines() for command in re.findall(r"`memberflow (\w+ prod[^`]*)`", row)}
+(SECTION,) = re.findall(r"^## Error messages from etcd and kubeadm\n(.*?)^## ", PAGE, re.MULTILINE | re.DOTALL)
+COMMANDS = {command for row in SECTION.splitlines() for command in re.findall(r"`memberflow (\w+ prod[^`]*)`", row)}
 
 
 @dataclass
-class Case:
-    """A cluster, and the member that the command is about."""
+class Scenario:
+    """A cluster with a problem, and the affected member."""
 
     cluster: Cluster
     member: LocalMember
     member_id: str = ""
 
     def run(self, command: str) -> CommandResult:
-        """The page's command, for this cluster and member. A member without data is started as soon as it may be."""
+        """Run a runbook command for this member. If the command adds it, also start it with its member env."""
         values = {
             "prod": self.cluster.name,
             "NAME": self.member.name,
@@ -47,21 +47,22 @@ class Case:
             self.member.start(self.member_env().json)
         return running.wait()
 
-    def member_env(self, *form: str) -> CommandResult:
-        env = ("env", self.cluster.name, self.member.name, *(form or ("--json",)))
-        return eventually(lambda: end if (end := self.cluster.harness.run(*env)).code == 0 else None, "the handover")
+    def member_env(self, *options: str) -> CommandResult:
+        args = ("env", self.cluster.name, self.member.name, *(options or ("--json",)))
+        run = self.cluster.harness.run
+        return eventually(lambda: result if (result := run(*args)).code == 0 else None, "the member env")
 
 
-class Systemctl:
-    """systemd's program in a folder, for one unit: a member of a test's cluster."""
+class FakeSystemctl:
+    """A `systemctl` script that controls one etcd member as if it were a unit."""
 
-    def __init__(self, member: LocalMember, folder: Path) -> None:
-        self._pid, environment = folder / "pid", folder / "environment"
+    def __init__(self, member: LocalMember, directory: Path) -> None:
+        self._pid, environment, log = directory / "pid", directory / "environment", directory / "log"
         assert member.process
         self._pid.write_text(str(member.process.pid))
         environment.touch()
-        serves = f"curl --silent --fail --max-time 1 {member.client_url}/health"
-        program = folder / "systemctl"
+        health_check = f"curl --silent --fail --max-time 1 {member.client_url}/health"
+        program = directory / "systemctl"
         program.write_text(
             f"""#!/bin/sh
             case $1 in
@@ -70,91 +71,90 @@ class Systemctl:
             restart)
               kill "$(cat {self._pid})"
               while grep -qs '^State:.[RSD]' "/proc/$(cat {self._pid})/status"; do sleep 0.1; done
-              env ETCD_NAME={member.name} $(cat {environment}) setsid {shlex.join(member.command)} >{folder}/log 2>&1 &
+              env ETCD_NAME={member.name} $(cat {environment}) setsid {shlex.join(member.command)} >{log} 2>&1 &
               echo $! >{self._pid}
-              until {serves}; do sleep 0.1; done;;
+              until {health_check}; do sleep 0.1; done;;
             esac
             """
         )
         program.chmod(0o755)
 
-    def end(self) -> None:
+    def kill(self) -> None:
         os.kill(int(self._pid.read_text()), signal.SIGKILL)
 
 
-def never_came(cluster: Cluster) -> Case:
-    """Somebody added a learner that does not run."""
+def unstarted_learner(cluster: Cluster) -> Scenario:
+    """Add a learner manually, and do not start it."""
     new = cluster.new_member()
     add_manually()(cluster, new)
-    return Case(cluster, new, cluster.id_of(new))
+    return Scenario(cluster, new, cluster.id_of(new))
 
 
-def nobody_promotes(cluster: Cluster) -> Case:
-    """Somebody added a learner, started it, and went away."""
-    case = never_came(cluster)
-    listed = ",".join(f"{member.name}={member.peer_url}" for member in cluster.members)
-    case.member.start({"ETCD_INITIAL_CLUSTER": listed, "ETCD_INITIAL_CLUSTER_STATE": "existing"})
-    case.member.wait_until_serving()
-    return case
+def abandoned_learner(cluster: Cluster) -> Scenario:
+    """Add a learner manually and start it, but do not promote it."""
+    scenario = unstarted_learner(cluster)
+    initial_cluster = ",".join(f"{member.name}={member.peer_url}" for member in cluster.members)
+    scenario.member.start({"ETCD_INITIAL_CLUSTER": initial_cluster, "ETCD_INITIAL_CLUSTER_STATE": "existing"})
+    scenario.member.wait_until_serving()
+    return scenario
 
 
-def removed(cluster: Cluster) -> Case:
-    """Somebody removed a member, and emptied its machine."""
-    case = nobody_promotes(cluster)
+def removed_member(cluster: Cluster) -> Scenario:
+    """Remove a member manually, and delete its data."""
+    scenario = abandoned_learner(cluster)
     with closing(cluster.client(cluster.leader())) as client:
-        client.remove_member(int(case.member_id, 16))
-    assert_exits_cleanly(case.member)
-    shutil.rmtree(case.member.directory)
-    return case
+        client.remove_member(int(scenario.member_id, 16))
+    assert_exits_cleanly(scenario.member)
+    shutil.rmtree(scenario.member.directory)
+    return scenario
 
 
-def without_data(cluster: Cluster) -> Case:
-    """A voter has lost its data."""
+def voter_without_data(cluster: Cluster) -> Scenario:
+    """Kill a voter, and delete its data."""
     cluster.single_use = True
     voter = follower(cluster)
-    case = Case(cluster, voter, cluster.id_of(voter))
+    scenario = Scenario(cluster, voter, cluster.id_of(voter))
     voter.kill()
     shutil.rmtree(voter.directory)
-    return case
+    return scenario
 
 
-def waits_for_its_start(cluster: Cluster) -> Case:
+def join_awaiting_start(cluster: Cluster) -> Scenario:
     new = cluster.new_member()
     assert cluster.harness.run("join", cluster.name, new.name, "--peer-url", new.peer_url, "--until", "added").code == 0
-    return Case(cluster, new)
+    return Scenario(cluster, new)
 
 
-SCENES: dict[str, tuple[Callable[[Cluster], Case], str]] = {
-    "join prod NAME": (nobody_promotes, "promoted"),
-    "join prod NAME --peer-url URL": (removed, "promoted"),
-    "remove prod ID": (never_came, "removed"),
-    "remove prod ID --ignore-missing": (removed, "already-removed"),
-    "replace prod ID NAME --peer-url URL": (without_data, "replaced"),
+SCENARIOS: dict[str, tuple[Callable[[Cluster], Scenario], str]] = {
+    "join prod NAME": (abandoned_learner, "promoted"),
+    "join prod NAME --peer-url URL": (removed_member, "promoted"),
+    "remove prod ID": (unstarted_learner, "removed"),
+    "remove prod ID --ignore-missing": (removed_member, "already-removed"),
+    "replace prod ID NAME --peer-url URL": (voter_without_data, "replaced"),
 }
 
 
-@pytest.mark.parametrize(("command", "scene", "outcome"), [(command, *row) for command, row in SCENES.items()])
-def test_it_mends_the_cluster(harness, command, scene, outcome):
-    """As it stands on the page, with the names of this cluster."""
-    end = scene(harness.cluster()).run(command)
-    assert (end.code, end.json["outcome"]) == (0, outcome), end
+@pytest.mark.parametrize(("command", "set_up", "outcome"), [(command, *row) for command, row in SCENARIOS.items()])
+def test_runbook_command_fixes_the_cluster(harness, command, set_up, outcome):
+    result = set_up(harness.cluster()).run(command)
+    assert (result.code, result.json["outcome"]) == (0, outcome), result
 
 
-def test_the_status_shows_who_votes(harness):
-    """The one answer to a member that votes already."""
+def test_status_shows_the_voters(harness):
+    """The runbook refers to this command when a member turns out to be a voter already."""
     name = harness.cluster().name
-    assert harness.run("status", name).stdout.startswith(f"{name}: 3 voters")
+    assert harness.run("status", name).stdout.startswith(f"Cluster {name}: 3/3 voters healthy")
 
 
-@pytest.mark.parametrize("form", ["env prod NAME", "env prod NAME -o flags"])
-def test_the_member_starts_with_the_right_values(harness, form):
-    """In the environment, or as flags of a unit that has others."""
-    case = waits_for_its_start(harness.cluster())
-    new = case.member
-    if form.endswith("flags"):
-        flags = case.member_env("-o", "flags").stdout.split()
+@pytest.mark.parametrize("command", ["env prod NAME", "env prod NAME -o flags"])
+def test_member_starts_with_output_of_env_command(harness, command):
+    """The member env works both as environment variables and as flags."""
+    scenario = join_awaiting_start(harness.cluster())
+    new = scenario.member
+    if command.endswith("flags"):
+        flags = scenario.member_env("-o", "flags").stdout.split()
         urls = (f"--listen-client-urls={new.client_url}", f"--advertise-client-urls={new.advertised}")
-        command = [
+        etcd_command = [
             str(new.binary),
             f"--data-dir={new.directory}/data",
             f"--listen-peer-urls={new.peer_url}",
@@ -162,42 +162,43 @@ def test_the_member_starts_with_the_right_values(harness, form):
             *flags,
         ]
         new.directory.mkdir()
-        new.process = ChildProcess(command, new.directory / "etcd.log")
+        new.process = ChildProcess(etcd_command, new.directory / "etcd.log")
     else:
-        new.start(case.member_env().json)
-    end = harness.run("watch", case.cluster.name, new.name, "--json")
-    assert (end.code, end.json["outcome"]) == (0, "promoted"), end
+        new.start(scenario.member_env().json)
+    result = harness.run("watch", scenario.cluster.name, new.name, "--json")
+    assert (result.code, result.json["outcome"]) == (0, "promoted"), result
 
 
-def test_a_cluster_starts_from_its_last_voter(harness, tmp_path):
-    """The steps of the page, in one shell. The data is there, and the next member joins."""
+def test_cluster_recovers_from_last_surviving_voter(harness, tmp_path):
+    """After the runbook's procedure, the data is intact and a new member can join."""
     cluster = harness.cluster(fresh=True)
     cluster.single_use = True
-    last, *others = cluster.members
-    with closing(cluster.client(last)) as client:
+    survivor, *others = cluster.members
+    with closing(cluster.client(survivor)) as client:
         client.put("kept", "yes")
     for member in others:
         member.kill()
-    told = harness.run("status", cluster.name)
-    assert f"{last.name} lives and has the data. Save it now" in told.stderr, told
+    status = harness.run("status", cluster.name)
+    assert f"save the copy on {survivor.name} now" in status.stderr, status
 
-    (steps,) = re.findall(r"^  ```sh\n(.*?)^  ```", PAGE, re.MULTILINE | re.DOTALL)
+    procedure = PAGE.partition("\n### Recover from the last surviving voter\n")[2].partition("\n#")[0]
+    steps = "".join(re.findall(r"^ *```sh\n(.*?)^ *```", procedure, re.MULTILINE | re.DOTALL))
     assert "https://10.0.0.11:2379" in steps
-    cluster.cleanups.append(Systemctl(last, tmp_path).end)
+    cluster.cleanups.append(FakeSystemctl(survivor, tmp_path).kill)
     (tmp_path / "etcdctl").symlink_to(tool("etcdctl"))
     env = {**os.environ, "PATH": f"{tmp_path}:{os.environ['PATH']}"}
-    script = steps.replace("https://10.0.0.11:2379", last.client_url)
+    script = steps.replace("https://10.0.0.11:2379", survivor.client_url)
     subprocess.run(["sh", "-exc", script], env=env, cwd=tmp_path, timeout=60, check=True)
     assert (tmp_path / "etcd.db").stat().st_size > 0
 
-    assert harness.run("status", cluster.name).stdout.startswith(f"{cluster.name}: 1 voter")
+    assert harness.run("status", cluster.name).stdout.startswith(f"Cluster {cluster.name}: 1/1 voters healthy")
     join = cluster.join(cluster.new_member())
     join.start_member()
-    end = join.wait()
-    assert (end.code, end.json["voters"]) == (0, sorted([last.name, join.new.name])), end
+    result = join.wait()
+    assert (result.code, result.json["voters"]) == (0, sorted([survivor.name, join.new.name])), result
     with closing(cluster.client(join.new)) as client:
         assert client.get("kept")[0] == b"yes"
 
 
-def test_no_command_of_the_table_is_left_out():
-    assert {*SCENES, "status prod", "env prod NAME", "env prod NAME -o flags"} == COMMANDS
+def test_every_command_in_the_error_tables_is_tested():
+    assert {*SCENARIOS, "status prod", "env prod NAME", "env prod NAME -o flags"} == COMMANDS

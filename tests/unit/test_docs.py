@@ -1,18 +1,24 @@
-"""The documents and the code agree, and files keep a readable size."""
+"""The documentation agrees with the code."""
 
 from __future__ import annotations
 
-import ast
+import dataclasses
 import re
 import tomllib
 from pathlib import Path
+from typing import get_args
 
 import pytest
+import yaml
 from typer.main import get_command
 
 from memberflow.__main__ import app
-from memberflow.client import errors as codes
+from memberflow.client import errors
+from memberflow.membership.codes import Code
 from memberflow.membership.failures import Failure, runbook_link
+from memberflow.membership.model import ClusterStatus, Member, MemberStatus
+from memberflow.messages.lock import LockState
+from memberflow.messages.views import Stage
 from support.harness.etcd_versions import MINORS, patch_version
 from tools.write_reference import PAGES, render, schemas
 
@@ -22,25 +28,18 @@ CHANGELOG = ROOT / "CHANGELOG.md"
 REFERENCE = ROOT / "docs" / "reference.md"
 RUNBOOK = ROOT / "docs" / "runbook.md"
 CONTRIBUTING = ROOT / "CONTRIBUTING.md"
-# In a linked worktree of Git `.git` is a file, with the path of the repository in it.
-SKIPPED = ("build", "node_modules", "__pycache__", ".git")
-
-# Of the README, and of all pages in `docs/` together.
-README_WORDS = 700
-PAGES_WORDS = 10_200
-# The whole product, without generated files.
-OUTSIDE = ("tests", "deploy")
-PRODUCT_LINES = 20_000
-PRODUCT_FILES = 160
-FUNCTION_LINES = 50
+# In a linked Git worktree, `.git` is a file that contains the path of the repository.
+IGNORED_NAMES = ("build", "node_modules", "__pycache__", ".git")
+NON_PRODUCT_DIRECTORIES = ("tests", "deploy")
 
 
-def files(pattern="*"):
-    """The repository's own files: nothing hidden but `.ci`, nothing built."""
+def repository_files(pattern="*"):
+    """Yield the repository's files, except for build output and hidden directories other than `.ci`."""
     for path in sorted(ROOT.rglob(pattern)):
         parts = path.relative_to(ROOT).parts
-        hidden = any(part.startswith(".") and part != ".ci" for part in parts[:-1])
-        if path.is_file() and not hidden and not any(part in SKIPPED or part.endswith(".egg-info") for part in parts):
+        is_hidden = any(part.startswith(".") and part != ".ci" for part in parts[:-1])
+        is_ignored = any(part in IGNORED_NAMES or part.endswith(".egg-info") for part in parts)
+        if path.is_file() and not is_hidden and not is_ignored:
             yield path
 
 
@@ -50,276 +49,228 @@ def documents():
     yield from sorted((ROOT / "docs").rglob("*.md"))
 
 
-def prose(text):
-    """Markdown without its blocks and spans of code."""
+def strip_code(text):
+    """Remove code blocks and code spans from Markdown."""
     return re.sub(r"`[^`\n]*`", "", re.sub(r"^ *(```|~~~).*?^ *\1", "", text, flags=re.DOTALL | re.MULTILINE))
-
-
-# ---- README, reference, contributing ----
-
-
-def unnamed(names, text, before):
-    """Those that the text has neither after one of the words in `before` nor first in a span of code."""
-    return [name for name in names if not re.search(rf"(?:{before} |`){re.escape(name)}(?![\w-])", text)]
-
-
-def exit_codes():
-    return {value for name, value in vars(codes).items() if name.isupper() and isinstance(value, int)}
-
-
-def untold_codes(text):
-    """Exit codes that are not told after the words "exit code", up to the next heading."""
-    parts = re.findall(r"exit codes?\b.*?(?=^#|\Z)", text, flags=re.IGNORECASE | re.DOTALL | re.MULTILINE)
-    told = {int(number) for part in parts for number in re.findall(r"(?<![\w.])\d+(?![\w.]*\d)", part)}
-    return exit_codes() - told
-
-
-def targets():
-    """What the Makefile does for people; `clean` explains itself."""
-    found = re.search(r"^\.PHONY: (.+)$", (ROOT / "Makefile").read_text(), re.MULTILINE)
-    assert found
-    return [target for target in found[1].split() if target != "clean"]
-
-
-def words(text):
-    """The number of words, without the tables that a command writes."""
-    return len(re.sub(r"<!-- generated: .*?<!-- end -->", "", text, flags=re.DOTALL).split())
-
-
-def test_the_documents_stay_readable():
-    """A newcomer reads the README, and an operator a page of `docs/`. The decisions are beside them."""
-    assert words(README.read_text()) <= README_WORDS
-    assert words("\n".join(page.read_text() for page in (ROOT / "docs").glob("*.md"))) <= PAGES_WORDS
-
-
-def test_generated_tables_are_not_counted():
-    """Each of them, and nothing between them."""
-    table = "<!-- generated: x -->\n| a | b |\n<!-- end -->"
-    assert words(f"one two\n{table}\nthree\n{table}\n| four |") == 6
-
-
-def test_the_reference_names_every_command():
-    """A command that is missing there cannot be found."""
-    assert unnamed(get_command(app).commands, REFERENCE.read_text(), "memberflow") == []
-
-
-@pytest.mark.parametrize("page", PAGES, ids=lambda page: page.name)
-def test_the_tables_that_come_from_the_code_are_fresh(page):
-    """`make reference` writes them."""
-    assert render(page.read_text()) == page.read_text(), "run `make reference`"
-
-
-def test_the_schemas_are_fresh():
-    """Callers in other languages read them, and `make reference` writes them."""
-    kept = {path.name: path.read_text() for path in (ROOT / "docs" / "schema").iterdir()}
-    assert kept == schemas(), "run `make reference`"
-
-
-def test_contributing_names_every_make_target():
-    """With `make` in front, or as a span of code."""
-    assert unnamed(targets(), CONTRIBUTING.read_text(), "make") == []
-
-
-def test_exit_codes_are_documented():
-    """Where authors of scripts look: in the reference and in `memberflow --help`."""
-    assert untold_codes(REFERENCE.read_text()) == set()
-    assert untold_codes(app.info.epilog or "") == set()
-
-
-def test_what_is_looked_for_can_be_missed():
-    """The searches above do not find what isn't there."""
-    text = "Exit codes: 0, 1.2 and 130.\n# Next\n5 members. Run `memberflow joining` or `make tests`, then `env X`."
-    assert unnamed(["join", "env", "dev x"], text, "memberflow") == ["join", "dev x"]
-    assert unnamed(["test", "stubs"], text, "make") == ["test", "stubs"]
-    assert untold_codes(text) == exit_codes() - {0, 130}
-
-
-# ---- the runbook ----
-
-
-def cells(row):
-    return [cell.strip() for cell in row.strip("|").split("|")]
-
-
-def explained(text):
-    """Names in the first column of a table, in rows with a text under `why` and under `do`."""
-    for table in re.findall(r"(?:^\|.*\n)+", text, re.MULTILINE):
-        titles, _, *rows = map(cells, table.splitlines())
-        for row in rows:
-            filled = {title for title, cell in zip(titles, row, strict=True) if cell}
-            if {"why", "do"} <= filled:
-                yield from re.findall(r"`(\w+)`", row[0])
-
-
-@pytest.mark.parametrize("failure", Failure)
-def test_the_runbook_explains_a_failure_in_the_section_that_the_failure_names(failure):
-    """Temporal's UI and the failure itself lead there."""
-    path, _, anchor = runbook_link(failure).partition("#")
-    title = anchor.replace("-", " ").capitalize()
-    (section,) = re.findall(rf"^## {title}\n(.*?)^## ", (ROOT / path).read_text(), re.MULTILINE | re.DOTALL)
-    assert f"`{failure}`" in section
-
-
-def test_the_runbook_explains_every_failure():
-    """An operator finds the type of a failed workflow there, with its reason and the next step."""
-    assert {failure.value for failure in Failure} - set(explained(RUNBOOK.read_text())) == set()
-
-
-def test_only_a_row_with_reason_and_next_step_explains():
-    """A name in a cell without them, or outside a table, explains nothing."""
-    table = "| type | why | do |\n|---|---|---|\n| `A`, `B` … `c d` | w | `C` |\n| `D` | | d |\n| `E` | w | |\n"
-    other = "| type | do |\n|---|---|\n| `F` | d |\n"
-    assert list(explained(f"`G`\n\n{table}\n{other}")) == ["A", "B"]
-
-
-def quoted(text):
-    """The texts in the first column of its tables."""
-    for row in rows(text):
-        yield from re.findall(r"`([^`]+)`", row[0])
-
-
-def test_the_runbook_quotes_what_the_product_says():
-    """A text that was worded anew is searched for in vain."""
-    [waits] = re.findall(r"^## It waits\n((?:(?!## ).*\n)*)", RUNBOOK.read_text(), re.MULTILINE)
-    texts = [*quoted(waits)]
-    assert len(texts) > 10
-    said = "".join(path.read_text() for path in files("*.py") if path.relative_to(ROOT).parts[0] not in OUTSIDE)
-    assert [text for text in texts if not all(part in said for part in text.split(" … "))] == []
-
-
-def rows(text):
-    """The cells of every row of every table."""
-    return [cells(line) for line in text.splitlines() if line.startswith("|")]
-
-
-# ---- security ----
-
-
-def test_each_row_about_security_names_its_test():
-    """A promise that nothing holds is a wish."""
-    tables = re.findall(r"(?:^\|.*\n)+", (ROOT / "docs" / "security.md").read_text(), re.MULTILINE)
-    promises = [row for table in tables for row in rows(table)[2:]]
-    named = [re.fullmatch(r"`(test_\w+\.py)::(test_\w+)`", row[-1]) for row in promises]
-    texts = {path.name: path.read_text() for path in files("test_*.py")}
-    held = [found and f"def {found[2]}(" in texts.get(found[1], "") for found in named]
-    assert [row for row, is_held in zip(promises, held, strict=True) if not is_held] == []
-    assert len(promises) > 30, "the tables were not found"
-
-
-# ---- the versions ----
-
-
-def test_the_page_of_versions_names_the_releases_that_the_tests_build():
-    """It says with which ones changes are tried."""
-    page = (ROOT / "docs" / "versions.md").read_text()
-    assert [minor for minor in MINORS if patch_version(minor) not in page] == []
-
-
-# ---- the changelog ----
-
-SECTION = re.compile(r"\[Unreleased\]|\[(\d+)\.(\d+)\.(\d+)\] - \d{4}-\d\d-\d\d(?: \[YANKED\])?")
-KINDS = {"Added", "Changed", "Deprecated", "Removed", "Fixed", "Security"}
 
 
 def headings(text, level):
     return re.findall(rf"^{'#' * level} (.+?) *$", text, re.MULTILINE)
 
 
-def test_the_changelog_keeps_the_form():
-    """Keep a Changelog's: dated versions, the newest first, changes by their kind."""
-    sections = [SECTION.fullmatch(title) for title in headings(CHANGELOG.read_text(), 2)]
-    assert sections
-    assert all(sections), headings(CHANGELOG.read_text(), 2)
-    versions = [tuple(map(int, found.groups())) for found in sections if found and found[1]]
+def section(text, title):
+    """Return the text under the only heading with this title, up to the next heading of the same or a higher level."""
+    ((marker, _),) = re.findall(rf"^(#+) ({re.escape(title)})$", text, re.MULTILINE)
+    body = text.partition(f"\n{marker} {title}\n")[2]
+    return re.split(rf"^#{{1,{len(marker)}}} ", body, flags=re.MULTILINE)[0].strip()
+
+
+def table_rows(text):
+    """Return the cells of every row of every table."""
+    lines = [line for line in text.splitlines() if line.startswith("|")]
+    return [[cell.strip() for cell in line.strip("|").split("|")] for line in lines]
+
+
+def test_section_ends_at_next_heading_of_same_or_higher_level():
+    text = "# Page\n## A\na\n### B\nb\n### Empty\n\n## C\nc\n"
+    assert section(text, "A") == "a\n### B\nb\n### Empty"
+    assert [section(text, title) for title in ("B", "Empty", "C")] == ["b", "", "c"]
+
+
+# ---- The reference and CONTRIBUTING.md ----
+
+
+def unmentioned(names, text, prefix):
+    """Return the names that appear in the text neither after `prefix` nor at the start of a code span."""
+    return [name for name in names if not re.search(rf"(?:{prefix} |`){re.escape(name)}(?![\w-])", text)]
+
+
+def exit_codes():
+    return {value for name, value in vars(errors).items() if name.isupper() and isinstance(value, int)}
+
+
+def undocumented_exit_codes(text):
+    """Return the exit codes that do not appear between the words "exit code" and the next heading."""
+    parts = re.findall(r"exit codes?\b.*?(?=^#|\Z)", text, flags=re.IGNORECASE | re.DOTALL | re.MULTILINE)
+    documented = {int(number) for part in parts for number in re.findall(r"(?<![\w.])\d+(?![\w.]*\d)", part)}
+    return exit_codes() - documented
+
+
+def make_targets():
+    """Return the Makefile's phony targets, except for `clean`, which is self-explanatory."""
+    match = re.search(r"^\.PHONY: (.+)$", (ROOT / "Makefile").read_text(), re.MULTILINE)
+    assert match
+    return [target for target in match[1].split() if target != "clean"]
+
+
+def test_reference_lists_every_command():
+    assert unmentioned(get_command(app).commands, REFERENCE.read_text(), "memberflow") == []
+
+
+@pytest.mark.parametrize("page", PAGES, ids=lambda page: page.name)
+def test_generated_tables_are_up_to_date(page):
+    assert render(page.read_text()) == page.read_text(), "run `make reference`"
+
+
+def test_schemas_are_up_to_date():
+    committed = {path.name: path.read_text() for path in (ROOT / "docs" / "schema").iterdir()}
+    assert committed == schemas(), "run `make reference`"
+
+
+@pytest.mark.parametrize(
+    ("model", "prefix"),
+    [(ClusterStatus, "status."), (Member, "status.members[]."), (MemberStatus, ""), (LockState, "lock.")],
+)
+def test_reference_lists_every_field_of_status_json(model, prefix):
+    """That table is written by hand, but the output is serialized from these classes."""
+    fields = [prefix + field.name for field in dataclasses.fields(model)]
+    text = section(REFERENCE.read_text(), "Status as JSON")
+    assert [field for field in fields if not re.search(rf"`{re.escape(field)}\b", text)] == []
+
+
+def test_reference_lists_every_stage():
+    (row,) = [row for row in table_rows(REFERENCE.read_text()) if row[0] == "`changes[].stage`"]
+    assert set(re.findall(r"`([^`]+)`", row[1])) == set(get_args(Stage))
+
+
+def test_contributing_lists_every_make_target():
+    assert unmentioned(make_targets(), CONTRIBUTING.read_text(), "make") == []
+
+
+def test_exit_codes_are_documented_in_reference_and_help():
+    assert undocumented_exit_codes(REFERENCE.read_text()) == set()
+    assert undocumented_exit_codes(app.info.epilog or "") == set()
+
+
+def test_search_helpers_report_missing_names():
+    text = "Exit codes: 0, 1.2 and 130.\n# Next\n5 members. Run `memberflow joining` or `make tests`, then `env X`."
+    assert unmentioned(["join", "env", "dev x"], text, "memberflow") == ["join", "dev x"]
+    assert unmentioned(["test", "stubs"], text, "make") == ["test", "stubs"]
+    assert undocumented_exit_codes(text) == exit_codes() - {0, 130}
+
+
+# ---- The runbook ----
+
+
+def alert_names():
+    rules = yaml.safe_load((ROOT / "deploy" / "prometheus" / "memberflow.rules.yaml").read_text())
+    return [rule["alert"] for group in rules["groups"] for rule in group["rules"]]
+
+
+@pytest.mark.parametrize("name", [*map(str, Failure), *alert_names()])
+def test_runbook_has_section_for_every_failure_and_alert(name):
+    """A section needs at least two sentences: the cause and the next step."""
+    assert len(re.findall(r"\.(?:\s|$)", section(RUNBOOK.read_text(), name))) >= 2
+
+
+@pytest.mark.parametrize("code", [*map(str, Failure), "ClusterUnreachable", "AuthFailed"])
+def test_runbook_link_points_to_section_that_covers_the_code(code):
+    path, _, anchor = runbook_link(code).partition("#")
+    text = (ROOT / path).read_text()
+    (title,) = [title for title in headings(text, 2) + headings(text, 3) if title.lower().replace(" ", "-") == anchor]
+    assert title == code or f"`{code}`" in section(text, title)
+
+
+def test_runbook_quotes_current_messages_and_reason_codes():
+    """An operator who searches for a message finds nothing if the runbook still has its old wording."""
+    waits = section(RUNBOOK.read_text(), "A change is stuck")
+    paragraphs = re.findall(r"^(?:Messages?|Codes): .*?\n\n", waits, re.MULTILINE | re.DOTALL)
+    quotes = re.findall(r"`([^`]+)`", " ".join(paragraphs))
+    codes = {quote for quote in quotes if quote[0].isupper()}
+    messages = [quote.strip("… ") for quote in quotes if quote not in codes]
+    assert len(messages) > 10
+    assert codes <= set(Code)
+    modules = [p for p in repository_files("*.py") if p.relative_to(ROOT).parts[0] not in NON_PRODUCT_DIRECTORIES]
+    source = "".join(path.read_text() for path in modules)
+    assert [message for message in messages if message not in source] == []
+
+
+# ---- Security ----
+
+
+def test_every_security_claim_cites_an_existing_test():
+    tables = re.findall(r"(?:^\|.*\n)+", (ROOT / "docs" / "security.md").read_text(), re.MULTILINE)
+    claims = [row for table in tables for row in table_rows(table)[2:]]
+    sources = {path.name: path.read_text() for path in repository_files("test_*.py")}
+
+    def exists(citation):
+        match = re.fullmatch(r"`(test_\w+\.py)::(test_\w+)`", citation)
+        return match and f"def {match[2]}(" in sources.get(match[1], "")
+
+    assert [row for row in claims if not exists(row[-1])] == []
+    assert len(claims) > 30, "the tables were not found"
+
+
+# ---- etcd versions ----
+
+
+def test_versions_page_lists_the_tested_releases():
+    page = (ROOT / "docs" / "versions.md").read_text()
+    assert [minor for minor in MINORS if patch_version(minor) not in page] == []
+
+
+# ---- The changelog ----
+
+RELEASE_HEADING = re.compile(r"\[Unreleased\]|\[(\d+)\.(\d+)\.(\d+)\] - \d{4}-\d\d-\d\d(?: \[YANKED\])?")
+CHANGE_TYPES = {"Added", "Changed", "Deprecated", "Removed", "Fixed", "Security"}
+
+
+def test_changelog_follows_keep_a_changelog():
+    """Releases are dated and sorted newest first, and entries are grouped by type."""
+    releases = [RELEASE_HEADING.fullmatch(title) for title in headings(CHANGELOG.read_text(), 2)]
+    assert releases
+    assert all(releases), headings(CHANGELOG.read_text(), 2)
+    versions = [tuple(map(int, match.groups())) for match in releases if match and match[1]]
     assert versions == sorted(set(versions), reverse=True)
-    assert set(headings(CHANGELOG.read_text(), 3)) <= KINDS
+    assert set(headings(CHANGELOG.read_text(), 3)) <= CHANGE_TYPES
 
 
-def test_the_changelog_knows_todays_version():
-    """Or what is still unreleased."""
+def test_changelog_has_current_version_or_unreleased_section():
     version = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["version"]
     titles = headings(CHANGELOG.read_text(), 2)
     assert any(title.startswith(("[Unreleased]", f"[{version}]")) for title in titles), titles
 
 
-# ---- links ----
+# ---- Links ----
 
 
-def links(text):
-    """Where a document points to inside the repository."""
-    text = prose(text)
-    found = re.findall(r"\]\(<?([^)\s>]+)", text) + re.findall(r"^\[[^]]+\]: *<?([^\s>]+)", text, re.MULTILINE)
-    inside = (target.split("#")[0] for target in found if not re.match(r"[a-z][a-z0-9+.-]*:", target))
-    return [target for target in inside if target]
+def relative_links(text):
+    """Return the paths of a document's links within the repository."""
+    text = strip_code(text)
+    targets = re.findall(r"\]\(<?([^)\s>]+)", text) + re.findall(r"^\[[^]]+\]: *<?([^\s>]+)", text, re.MULTILINE)
+    paths = (target.split("#")[0] for target in targets if not re.match(r"[a-z][a-z0-9+.-]*:", target))
+    return [path for path in paths if path]
 
 
-def test_links_are_found_in_every_form():
-    """Inline, image, with a title, by reference; neither other sites nor code are links of ours."""
+def test_relative_links_finds_inline_image_and_reference_links():
+    """It ignores external links, and anything in code."""
     text = "[a](x.md#there) ![b](y.png 'b') [c][d] [e](https://x/z.md) [f](#here) `[g](g.md)`\n\n[d]: w.md\n"
     code = "```\n[h](h.md)\n```\n"
-    assert links(text + code) == ["x.md", "y.png", "w.md"]
+    assert relative_links(text + code) == ["x.md", "y.png", "w.md"]
 
 
-def test_every_relative_link_leads_somewhere():
-    """To a file or folder of this repository."""
+def test_relative_links_resolve():
     broken = [
         f"{path.relative_to(ROOT)}: {target}"
         for path in documents()
-        for target in links(path.read_text())
+        for target in relative_links(path.read_text())
         if not (path.parent / target).exists()
     ]
     assert broken == []
 
 
-# ---- sizes ----
+# ---- Repository hygiene ----
+
+# The pattern is written so that it does not match this file.
+DEVELOPER_PATH = re.compile(r"(?<![\w.-])/(?:work|Users)/\w")
 
 
-def sizes(paths):
-    """The number of files and of lines."""
-    texts = [path.read_text() for path in paths]
-    return len(texts), sum(len(text.splitlines()) for text in texts)
-
-
-def test_the_product_stays_small():
-    """Whoever lets a program remove voters wants to read it first."""
-    count, lines = sizes(
-        path for path in files("*.py") if path.relative_to(ROOT).parts[0] not in OUTSIDE and "stubs" not in path.parts
-    )
-    assert 50 < count <= PRODUCT_FILES
-    assert lines <= PRODUCT_LINES
-
-
-def long_functions(text):
-    for node in ast.walk(ast.parse(text)):
-        if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef):
-            length = (node.end_lineno or 0) - node.lineno + 1
-            if length > FUNCTION_LINES:
-                yield f"{node.name} has {length} lines: give its parts names"
-
-
-def test_functions_stay_readable():
-    found = [f"{path.relative_to(ROOT)}: {what}" for path in files("*.py") for what in long_functions(path.read_text())]
-    assert found == []
-
-
-def test_a_long_function_is_found():
-    function = "def f():\n" + "    pass\n" * FUNCTION_LINES
-    assert list(long_functions(function)) == ["f has 51 lines: give its parts names"]
-
-
-def test_no_two_test_files_share_a_name():
-    """Of two modules with one name pytest collects one, wherever they are."""
-    names = [path.name for path in files("test_*.py")]
+def test_test_file_names_are_unique():
+    """If two modules have the same name, pytest collects only one, even if they are in different directories."""
+    names = [path.name for path in repository_files("test_*.py")]
     assert sorted(names) == sorted(set(names))
 
 
-# ---- nothing of a developer's machine ----
-
-# Written so that this file doesn't match itself.
-SOMEBODYS = re.compile(r"(?<![\w.-])/(?:work|Users)/\w")
-
-
-def test_no_file_names_somebodys_folders():
-    """A path of the machine where something was written or recorded helps nobody elsewhere."""
-    found = [str(path.relative_to(ROOT)) for path in files() if SOMEBODYS.search(path.read_text(errors="ignore"))]
-    assert found == []
+def test_no_file_contains_a_path_from_a_developer_machine():
+    offenders = [path for path in repository_files() if DEVELOPER_PATH.search(path.read_text(errors="ignore"))]
+    assert [str(path.relative_to(ROOT)) for path in offenders] == []

@@ -1,4 +1,4 @@
-"""Each command, key and anchor in the documents is one that exists."""
+"""Every command, configuration key, environment variable and anchor in the documentation exists."""
 
 from __future__ import annotations
 
@@ -15,48 +15,45 @@ from memberflow.clusters import parse_clusters_file
 
 ROOT = Path(__file__).parents[2]
 PAGES = [ROOT / "README.md", *sorted((ROOT / "docs").glob("*.md"))]
-# A message says `memberflow resume prod etcd-4`, and a sentence `memberflow up`: each is a span of code.
-SPAN = re.compile(r"`(memberflow [^`]+)`")
-# Some examples show a table's inner tables alone.
-REST = '[clusters.prod]\nendpoints = ["https://10.0.0.11:2379"]\nca = "ca.crt"\n'
+INLINE_COMMAND = re.compile(r"`(memberflow [^`]+)`")
+# This completes the examples that show only a sub-table of a cluster.
+BASE_CLUSTER_TABLE = '[clusters.prod]\nendpoints = ["https://10.0.0.11:2379"]\nca = "ca.crt"\n'
 
 
-def shell_lines(text):
-    """The commands of the blocks for a shell, without comments and continued lines."""
-    for block in re.findall(r"^```sh\n(.*?)^```", text, re.MULTILINE | re.DOTALL):
+def shell_commands(text):
+    """Yield each command in the page's shell blocks, including blocks that are indented in a list."""
+    for block in re.findall(r"^ *```sh\n(.*?)^ *```", text, re.MULTILINE | re.DOTALL):
         for line in block.replace("\\\n", " ").splitlines():
             yield from re.split(r"&&|\|\||;|(?<!<)\|", line)
 
 
-def commands_in(text):
-    """The words after `memberflow` of each command that a page tells a person to run."""
-    told = [line for line in shell_lines(text) if re.match(r"\s*(?:until |while |if |! )*memberflow ", line)]
-    for command in told + SPAN.findall(text):
-        yield re.sub(r"[<>&].*$|\$\(.*$", "", command[command.index("memberflow ") + 11 :])
+def memberflow_arguments(text):
+    """Yield the arguments of each memberflow command on the page."""
+    in_blocks = [line for line in shell_commands(text) if re.match(r"\s*(?:until |while |if |! )*memberflow ", line)]
+    for command in in_blocks + INLINE_COMMAND.findall(text):
+        yield re.sub(r"[<>&].*$|\$\(.*$", "", command.partition("memberflow ")[2])
 
 
-def commands():
-    return [(page.name, command) for page in PAGES for command in commands_in(page.read_text())]
+def documented_commands():
+    return [(page.name, command) for page in PAGES for command in memberflow_arguments(page.read_text())]
 
 
-@pytest.mark.parametrize(("page", "command"), commands())
-def test_every_command_exists_with_its_options(page, command):
-    """A command or an option that gets another name gets it in the documents, too."""
+@pytest.mark.parametrize(("page", "command"), documented_commands())
+def test_documented_command_and_options_exist(page, command):
     words = shlex.split(command, comments=True)
-    found = get_command(app)
-    while words and hasattr(found, "commands"):
+    cli_command = get_command(app)
+    while words and hasattr(cli_command, "commands"):
         name = words.pop(0)
         if name.startswith("-"):
             return
-        assert {*name.split("|")} <= {*found.commands}, f"{page}: no such command: {name}"
-        found = found.commands[name.partition("|")[0]]
-    options = {flag for parameter in found.params for flag in (*parameter.opts, *parameter.secondary_opts)} | {"--help"}
-    given = {word.partition("=")[0] for word in words if word.startswith("--")}
-    assert given <= options, f"{page}: `memberflow {command}` has unknown options"
+        assert {*name.split("|")} <= {*cli_command.commands}, f"{page}: no such command: {name}"
+        cli_command = cli_command.commands[name.partition("|")[0]]
+    known = {flag for param in cli_command.params for flag in (*param.opts, *param.secondary_opts)} | {"--help"}
+    used = {word.partition("=")[0] for word in words if word.startswith("--")}
+    assert used <= known, f"{page}: `memberflow {command}` has unknown options"
 
 
-def tables():
-    """The examples of a clusters file."""
+def clusters_file_examples():
     for page in PAGES:
         text = page.read_text()
         blocks = re.findall(r"^```toml\n(.*?)^```", text, re.MULTILINE | re.DOTALL)
@@ -64,33 +61,30 @@ def tables():
         yield from ((page.name, block) for block in blocks if re.search(r"^\[clusters\.", block, re.MULTILINE))
 
 
-@pytest.mark.parametrize(("page", "table"), list(tables()))
-def test_every_example_of_a_clusters_file_is_read(page, table):
-    """Each key in it exists, and each value is one that memberflow takes."""
-    read = parse_clusters_file(
-        table if re.search(r"^(endpoints|image|discovery_srv) = ", table, re.MULTILINE) else REST + table
-    )
-    assert read.errors == {}, page
-    assert {*tomllib.loads(table)} == {"clusters"}
+@pytest.mark.parametrize(("page", "example"), list(clusters_file_examples()))
+def test_clusters_file_example_is_valid(page, example):
+    is_complete = re.search(r"^(endpoints|image|discovery_srv) = ", example, re.MULTILINE)
+    parsed = parse_clusters_file(example if is_complete else BASE_CLUSTER_TABLE + example)
+    assert parsed.errors == {}, page
+    assert {*tomllib.loads(example)} == {"clusters"}
 
 
-def variables(text):
-    """The environment variables of memberflow that a text names."""
+def environment_variables(text):
     return {*re.findall(r"\bMEMBERFLOW_[A-Z_]+\b", text)}
 
 
-def test_every_variable_is_read_and_documented():
-    """A page names no variable that nothing reads, and the reference names every variable that the code reads."""
-    told = set().union(*(variables(page.read_text()) for page in PAGES))
+def test_documented_environment_variables_match_the_code():
+    """No page mentions a variable that the code does not read, and the reference lists all those that it does."""
+    documented = set().union(*(environment_variables(page.read_text()) for page in PAGES))
     packages = [init.parent for init in ROOT.glob("*/__init__.py")]
     modules = [*ROOT.glob("*.py"), *(path for package in packages for path in package.rglob("*.py"))]
-    read = set().union(*(variables(path.read_text()) for path in modules))
-    assert told <= read
-    assert variables((ROOT / "docs" / "reference.md").read_text()) == read
+    in_code = set().union(*(environment_variables(path.read_text()) for path in modules))
+    assert documented <= in_code
+    assert environment_variables((ROOT / "docs" / "reference.md").read_text()) == in_code
 
 
 def slug(heading):
-    """The anchor of a heading, as GitHub makes it."""
+    """Return the anchor that GitHub generates for a heading."""
     plain = re.sub(r"[^\w\- ]", "", re.sub(r"\[([^]]*)\]\([^)]*\)", r"\1", heading).lower())
     return plain.strip().replace(" ", "-")
 
@@ -99,10 +93,10 @@ def anchors(path):
     return {slug(heading) for heading in re.findall(r"^#+ (.+)$", path.read_text(), re.MULTILINE)}
 
 
-def test_every_anchor_of_a_link_exists():
-    """A link to a section that has another title now leads to the top of the page."""
+def test_link_anchors_exist():
+    """A link to a renamed section would silently open the top of the page."""
     broken = []
-    for page in PAGES:
+    for page in (*PAGES, ROOT / "CONTRIBUTING.md", *(ROOT / "docs" / "decisions").glob("*.md")):
         for target, anchor in re.findall(r"\]\(([^)\s#:]*)#([^)\s]+)\)", page.read_text()):
             path = page.parent / target if target else page
             if path.suffix == ".md" and anchor not in anchors(path):
@@ -110,10 +104,10 @@ def test_every_anchor_of_a_link_exists():
     assert broken == []
 
 
-def test_a_command_is_found_wherever_it_stands():
-    """In a block, after another command, and in a sentence."""
+def test_commands_are_found_in_blocks_lists_and_sentences():
     page = (
         "Run `memberflow a --b`.\n```sh\nmemberflow c > x && memberflow d\nuntil memberflow e; do\n```\nmemberflow no\n"
+        "1. Run:\n   ```sh\n   memberflow f\n   ```\n"
     )
-    assert [words.strip() for words in commands_in(page)] == ["c", "d", "e", "a --b"]
+    assert [arguments.strip() for arguments in memberflow_arguments(page)] == ["c", "d", "e", "f", "a --b"]
     assert slug("`[clusters.NAME.policy]` and *more*") == "clustersnamepolicy-and-more"
