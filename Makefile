@@ -73,12 +73,12 @@ reference: $(UV)
 bench: $(UV)
 	PYTHONPATH=tests $(RUN) python tests/tools/bench.py
 
-# Measure the resource usage of waiting joins: JOINS on separate clusters, and LINE queued for a single cluster.
+# Measure the resource usage of waiting joins: JOINS on separate clusters, and QUEUED joins on a single cluster.
 JOINS ?= 300
-LINE ?= 100
-SETTLE ?= 30
+QUEUED ?= 100
+WARMUP ?= 30
 scale: $(UV)
-	@PYTHONPATH=tests $(RUN) python -m tools.scale --joins $(JOINS) --line $(LINE) --settle $(SETTLE)
+	@PYTHONPATH=tests $(RUN) python -m tools.scale --joins $(JOINS) --queued $(QUEUED) --warmup $(WARMUP)
 
 # Run random changes under random faults, and terminate, reset or pause some of them in Temporal. Prints one row per
 # change and exits with code 1 if a guarantee was violated.

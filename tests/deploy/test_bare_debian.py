@@ -1,4 +1,4 @@
-"""A newcomer on a bare Debian: from the first line of a page to the successor of a dead member, with each package."""
+"""Follows the README on a minimal Debian system, from each installation method to replacing a dead member."""
 
 from __future__ import annotations
 
@@ -11,73 +11,89 @@ from provisioning import README, release_notes, serve_directory
 
 from support.harness.secure_cluster import SecureCluster
 
-MINUTES = 10 * 60
-[FOR_MAKE] = re.findall(r"`apt-get install ([^`]+)`", README)
-# The packages of Debian that each way needs. The fewest come first, since what is installed stays.
-NEEDS = {
+TIMEOUT = 10 * 60
+[MAKE_PACKAGES] = re.findall(r"`apt-get install ([^`]+)`", README)
+# The Debian packages that each installation method needs, fewest first, because installed packages are kept.
+REQUIRED_PACKAGES = {
     "file": ["python3", "curl"],
     "pipx": ["pipx", "ca-certificates"],
     "uv": ["pipx", "ca-certificates"],
-    "clone": FOR_MAKE.split(),
+    "clone": MAKE_PACKAGES.split(),
 }
 
 
 @pytest.fixture
 def cluster(etcd_binary, tmp_path):
-    """Three voters with TLS, of which one is dead, and a machine for its successor."""
+    """Yield a TLS cluster of three voters, one of which is dead."""
     cache = tmp_path / "cache"
     cache.mkdir()
-    made = SecureCluster(tmp_path, shutil.copy(etcd_binary, cache), days=300)
-    made.start(auth=False)
-    made.members[2].kill()
-    yield made
-    made.stop()
+    cluster = SecureCluster(tmp_path, shutil.copy(etcd_binary, cache), days=300)
+    cluster.start_etcd(auth=False)
+    cluster.members[2].kill()
+    yield cluster
+    cluster.stop()
 
 
-def typed(page):
-    """All that a page has a person type."""
+def documented_commands(page):
+    """Yield every command in a page's `sh` and `console` blocks."""
     for language, block in re.findall(r"^```(sh|console)\n(.*?)^```", page, re.MULTILINE | re.DOTALL):
         yield from block.splitlines() if language == "sh" else re.findall(r"^\$ (.*)", block, re.MULTILINE)
 
 
-def installing(way, address):
-    """The lines that install memberflow, and show the demo."""
-    if way == "clone":
-        lines = [line for line in typed(README) if line.startswith("make ")]
+def install_commands(method, release_url):
+    """Return the commands that install memberflow with the given method and run the demo."""
+    if method == "clone":
+        lines = [line for line in documented_commands(README) if line.startswith("make ")]
         assert [line.split()[1] for line in lines] == ["demo", "test", "install"]
-        return [lines[0], lines[2]]  # `make test` is what runs here
-    curl, chmod, tool = typed(release_notes(address))
-    if way == "file":
+        return [lines[0], lines[2]]  # skip `make test`, which this test suite already covers
+    curl, chmod, uv_install = documented_commands(release_notes(release_url))
+    if method == "file":
         return [curl, chmod, "memberflow demo"]
-    ready = ['export PATH="$HOME/.local/bin:$PATH"', "pipx install uv"]
-    return [*ready, tool.replace("uv tool", "pipx") if way == "pipx" else tool, "memberflow demo"]
+    install_uv = ['export PATH="$HOME/.local/bin:$PATH"', "pipx install uv"]
+    return [*install_uv, uv_install.replace("uv tool", "pipx") if method == "pipx" else uv_install, "memberflow demo"]
 
 
 @pytest.mark.parametrize("bare_debian", SUITES, indirect=True, scope="session")
-@pytest.mark.parametrize("way", NEEDS)
-@pytest.mark.timeout(3 * MINUTES)
-def test_a_newcomer_replaces_a_dead_member(cluster, bare_debian, dist, tmp_path, way):
-    """As root. The release comes from this machine, and the members have its addresses."""
-    ready = bare_debian.install(*NEEDS[way])
-    assert ready.code == 0, ready
-    if "ca-certificates" in NEEDS[way]:
+@pytest.mark.parametrize("method", REQUIRED_PACKAGES)
+@pytest.mark.timeout(3 * TIMEOUT)
+def test_new_user_installs_and_replaces_dead_member(cluster, bare_debian, dist, tmp_path, method):
+    """The commands run as root. The release artifacts and the etcd members are served from the test host."""
+    installed = bare_debian.install(*REQUIRED_PACKAGES[method])
+    assert installed.code == 0, installed
+    if "ca-certificates" in REQUIRED_PACKAGES[method]:
         bare_debian.trust_proxy()
     home = bare_debian.directory / "root"
-    shutil.rmtree(home)  # each way begins anew
+    shutil.rmtree(home)  # start each method with an empty home directory
     copy_repository(home / "memberflow")
     new, access = cluster.new_member("etcd-4"), cluster.access
-    start = f"(set -a; . ./join.env; exec {' '.join(new.command)}) >{tmp_path}/etcd.log 2>&1 &"
-    given = {"CACERT": access.ca, "CERT": access.cert, "KEY": access.key, "ENDPOINTS": ",".join(access.endpoints)}
-    steps = [line.replace("https://10.0.0.14:2380", new.peer_url) for line in typed(README) if " prod " in f"{line} "]
+    start_etcd = f"(set -a; . ./join.env; exec {' '.join(new.command)}) >{tmp_path}/etcd.log 2>&1 &"
+    etcdctl_settings = {
+        "CACERT": access.ca,
+        "CERT": access.cert,
+        "KEY": access.key,
+        "ENDPOINTS": ",".join(access.endpoints),
+    }
+    steps = [
+        line.replace("https://10.0.0.14:2380", new.peer_url)
+        for line in documented_commands(README)
+        if " prod " in f"{line} "
+    ]
     assert [line.split()[1] for line in steps] == ["setup", "replace", "watch"]
-    with serve_directory(dist) as address:
+    with serve_directory(dist) as release_url:
         script = "\n".join(
-            ("cd ~/memberflow", *installing(way, address), *steps[:2], start, steps[2], "memberflow down")
+            (
+                "cd ~/memberflow",
+                *install_commands(method, release_url),
+                *steps[:2],
+                start_etcd,
+                steps[2],
+                "memberflow down",
+            )
         )
         env = {**PROXY, "MEMBERFLOW_CACHE": str(tmp_path / "cache")}
-        env |= {f"ETCDCTL_{name}": str(value) for name, value in given.items()}
-        done = bare_debian.as_root(script, tmp_path, env, timeout=MINUTES)
-    assert done.code == 0, done
-    assert "etcd-4 is a voter: etcd-1, etcd-2, etcd-3, etcd-4" in done.stderr
-    assert "etcd-4 votes in prod, and the old member has left" in done.stdout
+        env |= {f"ETCDCTL_{name}": str(value) for name, value in etcdctl_settings.items()}
+        result = bare_debian.as_root(script, tmp_path, env, timeout=TIMEOUT)
+    assert result.code == 0, result
+    assert re.search(r"Added etcd-4 to \S+ as a voter \(.*\)\. 4 voters", result.stderr), result  # the demo
+    assert "Replaced etcd-3 with etcd-4 in prod" in result.stdout
     (bare_debian.directory / "etc" / "memberflow" / "clusters.toml").unlink()

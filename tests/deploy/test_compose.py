@@ -1,7 +1,7 @@
 """
-deploy/compose.yaml without its images: each service by its own arguments and environment, under its own name.
+Runs the services of deploy/compose.yaml without their images, using the arguments and environment from that file.
 
-They have a network of their own, in which each name is an address of the loopback.
+The processes share a private network namespace, in which each service name resolves to a loopback address.
 """
 
 from __future__ import annotations
@@ -28,86 +28,93 @@ EXEC = "docker compose exec "
 
 
 class Services:
-    """The services of the file, as processes in a network of their own."""
+    """The Compose services, as processes in a private network namespace."""
 
-    def __init__(self, folder: Path, etcd: Path) -> None:
-        self.directory = folder
-        #: The programs that the images start.
-        self._programs = {name: [str(etcd)] for name in SERVICES}
-        self._programs["worker"] = ["memberflow"]
+    def __init__(self, directory: Path, etcd: Path) -> None:
+        self.directory = directory
+        #: The entrypoint of each service's image.
+        self._entrypoints = {name: [str(etcd)] for name in SERVICES}
+        self._entrypoints["worker"] = ["memberflow"]
         self.addresses = {name: f"127.0.1.{number}" for number, name in enumerate(SERVICES, 1)}
-        hosts = folder / "hosts"
+        hosts = directory / "hosts"
         hosts.write_text("127.0.0.1 localhost\n" + "".join(f"{a} {name}\n" for name, a in self.addresses.items()))
-        apart = ["unshare", "--net", "--mount", "--propagation", "private", "sh", "-ec"]
-        own = 'ip link set lo up && mount --bind "$0" /etc/hosts && echo ready && exec sleep infinity'
-        self._network = ChildProcess([*apart, own, str(hosts)], folder / "network.log", clean_environment())
-        self._running = [self._network]
-        eventually(lambda: "ready" in (folder / "network.log").read_text(), "the network")
+        unshare = ["unshare", "--net", "--mount", "--propagation", "private", "sh", "-ec"]
+        setup_script = 'ip link set lo up && mount --bind "$0" /etc/hosts && echo ready && exec sleep infinity'
+        self._network = ChildProcess(
+            [*unshare, setup_script, str(hosts)], directory / "network.log", clean_environment()
+        )
+        self._processes = [self._network]
+        eventually(lambda: "ready" in (directory / "network.log").read_text(), "the network namespace")
 
-    def start(self, name: str, **more: str) -> None:
-        words = [self._here(name, word) for word in SERVICES[name].get("command", [])]
-        command = self.among([*self._programs[name], *words])
-        self._running.append(ChildProcess(command, self.directory / f"{name}.log", {**self.env(name), **more}))
+    def start(self, name: str, **extra_env: str) -> None:
+        args = [self._localize(name, word) for word in SERVICES[name].get("command", [])]
+        command = self.in_namespace([*self._entrypoints[name], *args])
+        self._processes.append(ChildProcess(command, self.directory / f"{name}.log", {**self.env(name), **extra_env}))
 
-    def among(self, command: list[str]) -> list[str]:
-        """The command as one that is in the network of the services."""
+    def in_namespace(self, command: list[str]) -> list[str]:
+        """Wrap a command so that it runs in the services' namespaces."""
         return ["nsenter", "--net", "--mount", f"--target={self._network.pid}", f"--wd={ROOT}", *command]
 
     def env(self, name: str) -> dict[str, str]:
-        given = {key: self._here(name, value) for key, value in SERVICES[name].get("environment", {}).items()}
+        service_env = {key: self._localize(name, value) for key, value in SERVICES[name].get("environment", {}).items()}
         path = f"{Path(sys.executable).parent}:{os.environ['PATH']}"
-        # The image names the clusters file, and the folder deploy/ is mounted there.
-        return {**clean_environment(), "PATH": path, "MEMBERFLOW_CLUSTERS": str(DEPLOY / "clusters.toml"), **given}
+        # The image sets MEMBERFLOW_CLUSTERS to a path at which deploy/ is mounted.
+        return {
+            **clean_environment(),
+            "PATH": path,
+            "MEMBERFLOW_CLUSTERS": str(DEPLOY / "clusters.toml"),
+            **service_env,
+        }
 
-    def _here(self, name: str, value: str) -> str:
-        """A value of the file. Its volumes are folders of this test, and each etcd listens at its own address."""
+    def _localize(self, name: str, value: str) -> str:
+        """Adapt a value from the file: volumes become test directories, and each etcd listens on its own address."""
         (self.directory / name).mkdir(exist_ok=True)
-        for inside in ("/var/lib/etcd", "/tmp"):
-            value = value.replace(inside, str(self.directory / name))
+        for mount_point in ("/var/lib/etcd", "/tmp"):
+            value = value.replace(mount_point, str(self.directory / name))
         return value.replace("0.0.0.0", self.addresses[name]) if name.startswith("etcd") else value
 
     def is_healthy(self, name: str) -> bool:
-        """By the file's own health check."""
-        _, program, *words = SERVICES[name]["healthcheck"]["test"]
-        command = [*self._programs[name], *words] if program == name else [program, *words]
-        return run(*self.among(command), env=self.env(name)).code == 0
+        """Run the service's health check from the Compose file."""
+        _, program, *args = SERVICES[name]["healthcheck"]["test"]
+        command = [*self._entrypoints[name], *args] if program == name else [program, *args]
+        return run(*self.in_namespace(command), env=self.env(name)).code == 0
 
     def stop(self) -> None:
-        for child in reversed(self._running):
+        for child in reversed(self._processes):
             child.terminate(timeout=20)
 
 
 @pytest.fixture
 def services(tmp_path, etcd_binary):
-    """The services that `docker compose up` starts, once they are healthy."""
+    """Start the same services as `docker compose up`, and wait until the worker is healthy."""
     if os.geteuid() != 0:
-        skip_unavailable("a network of its own needs root")
-    made = Services(tmp_path, etcd_binary)
+        skip_unavailable("creating a network namespace requires root")
+    services = Services(tmp_path, etcd_binary)
     try:
         for name, service in SERVICES.items():
             if "profiles" not in service:
-                made.start(name)
-        eventually(lambda: made.is_healthy("worker"), "the worker", 60)
-        yield made
+                services.start(name)
+        eventually(lambda: services.is_healthy("worker"), "the worker to be healthy", 60)
+        yield services
     finally:
-        made.stop()
+        services.stop()
 
 
-def test_the_lines_of_the_page_make_a_voter(services, tmp_path):
-    """What the page has a person run in the worker's container, in its order; etcd4 gets its cluster from the join."""
+def test_documented_compose_commands_add_a_voter(services, tmp_path):
+    """Run the documented `docker compose exec` commands in order, and start etcd4 with the resulting member env."""
     lines = [line.partition(EXEC)[2] for line in BLOCK.splitlines() if EXEC in line]
-    told = [
+    commands = [
         shlex.split(re.sub(r"; do .*| >.*", "", line.removeprefix("-T ").removeprefix("worker "))) for line in lines
     ]
-    doctor, join, member_env, watch = told
+    doctor, join, print_env, watch = commands
 
-    def ask(words):
-        return run(*services.among(words), env=services.env("worker"))
+    def run_in_worker(args):
+        return run(*services.in_namespace(args), env=services.env("worker"))
 
-    eventually(lambda: ask(doctor).code == 0, "doctor to be content", 60)
-    joined = ask(join)
+    eventually(lambda: run_in_worker(doctor).code == 0, "doctor to pass", 60)
+    joined = run_in_worker(join)
     assert joined.code == 0, joined
-    values = dict(line.split("=", 1) for line in ask(member_env).stdout.splitlines())
-    services.start("etcd4", **values)
-    watched = ask(watch)
-    assert (watched.code, "votes in" in watched.stdout) == (0, True), watched
+    member_env = dict(line.split("=", 1) for line in run_in_worker(print_env).stdout.splitlines())
+    services.start("etcd4", **member_env)
+    watched = run_in_worker(watch)
+    assert (watched.code, "Added etcd4 to demo as a voter" in watched.stdout) == (0, True), watched

@@ -1,4 +1,4 @@
-"""docs/reference.md: a program without the command line starts a change over HTTP."""
+"""Runs the curl commands in docs/reference.md, which start a change through Temporal's HTTP API."""
 
 from __future__ import annotations
 
@@ -10,33 +10,38 @@ from provisioning import ROOT
 from support.harness.command import eventually
 
 PAGE = (ROOT / "docs" / "reference.md").read_text()
-# Each answer on a line of its own.
-LINES = 'curl() { command curl --silent "$@"; echo; }\n'
+# Print each response on its own line.
+CURL_WRAPPER = 'curl() { command curl --silent "$@"; echo; }\n'
 
 
-def test_the_lines_of_the_reference_make_a_voter(host, harness):
-    """They start the join, read the values for the new member, and tell how it ended."""
+def test_documented_curl_commands_add_a_voter(host, harness):
+    """The commands start the join, fetch the member env, and read the outcome."""
     cluster = harness.cluster()
     new = cluster.new_member()
     [block] = [block for block in re.findall(r"^```sh\n(.*?)^```", PAGE, re.MULTILINE | re.DOTALL) if "curl" in block]
-    for told, real in {"prod": cluster.name, "etcd-4": new.name, "https://10.0.0.14:2380": new.peer_url}.items():
-        block = block.replace(told, real)
-    address, start = block.split("\n", 1)
-    start, member_env, end = start.split("\n# ")
+    for example, actual in {"prod": cluster.name, "etcd-4": new.name, "https://10.0.0.14:2380": new.peer_url}.items():
+        block = block.replace(example, actual)
+    set_url, commands = block.split("\n", 1)
+    start_join, fetch_member_env, read_outcome = commands.split("\n# ")
 
-    def shell(lines):
-        return host.run("sh", "-ec", f"{LINES}{address}\n{lines}", cwd=host.directory)
+    def shell(script):
+        return host.run("sh", "-ec", f"{CURL_WRAPPER}{set_url}\n{script}", cwd=host.directory)
 
-    def ask(lines):
-        ran = shell(lines)
-        assert ran.code == 0, ran
-        return [json.loads(line) for line in ran.stdout.splitlines()]
+    def responses(script):
+        result = shell(script)
+        assert result.code == 0, result
+        return [json.loads(line) for line in result.stdout.splitlines()]
 
-    assert ask(start)[0]["runId"] == ask(start)[0]["runId"], "the second one attaches"
-    eventually(lambda: shell(f"# {member_env}").code == 0, "the values for the first start")
+    assert responses(start_join)[0]["runId"] == responses(start_join)[0]["runId"], (
+        "the second request must attach to the running change"
+    )
+    eventually(lambda: shell(f"# {fetch_member_env}").code == 0, "the member env")
     host.start_member(new, host.directory / "join.env")
-    eventually(lambda: new.name in host.voters(cluster), "the new member to vote")
-    is_over = "WORKFLOW_EXECUTION_STATUS_COMPLETED"
-    eventually(lambda: ask(f"# {end}")[0]["workflowExecutionInfo"]["status"] == is_over, "the end")
-    [event] = ask(f"# {end}")[1]["history"]["events"]
+    eventually(lambda: new.name in host.voters(cluster), "the new member to be promoted")
+    completed = "WORKFLOW_EXECUTION_STATUS_COMPLETED"
+    eventually(
+        lambda: responses(f"# {read_outcome}")[0]["workflowExecutionInfo"]["status"] == completed,
+        "the workflow to complete",
+    )
+    [event] = responses(f"# {read_outcome}")[1]["history"]["events"]
     assert event["workflowExecutionCompletedEventAttributes"]["result"][0]["outcome"] == "promoted", event

@@ -1,30 +1,28 @@
-"""The manifests of deploy/ are valid by the programs and schemas that will read them."""
+"""Validates the manifests in deploy/ with the tools and schemas that will read them."""
 
 from __future__ import annotations
 
 from provisioning import ROOT, run
 
 DEPLOY = ROOT / "deploy"
-# Of 100; a service without any protection has 96.
-EXPOSURE = 20
+# The highest acceptable score from `systemd-analyze security`, out of 100. An unprotected service scores 96.
+MAX_EXPOSURE = 20
 
 
-def test_kubernetes_knows_every_field(tools):
-    """By the schemas of a supported version, with nothing unknown."""
+def test_kubernetes_manifest_matches_schema(tools):
+    """Validation is strict, so unknown fields are rejected."""
     validate = tools.install("kubernetes-validate", "kubernetes-validate==1.34.*") / "kubernetes-validate"
-    checked = run(validate, "--strict", "--kubernetes-version", "1.34", DEPLOY / "kubernetes.yaml", env={})
-    assert checked.code == 0, checked
+    result = run(validate, "--strict", "--kubernetes-version", "1.34", DEPLOY / "kubernetes.yaml", env={})
+    assert result.code == 0, result
 
 
-def test_compose_knows_every_field(tools):
-    """By the specification of Compose."""
-    check = tools.install("check-jsonschema", "check-jsonschema==0.37.*") / "check-jsonschema"
-    checked = run(check, "--builtin-schema", "vendor.compose-spec", DEPLOY / "compose.yaml", env={})
-    assert checked.code == 0, checked
+def test_compose_file_matches_schema(tools):
+    check_jsonschema = tools.install("check-jsonschema", "check-jsonschema==0.37.*") / "check-jsonschema"
+    result = run(check_jsonschema, "--builtin-schema", "vendor.compose-spec", DEPLOY / "compose.yaml", env={})
+    assert result.code == 0, result
 
 
-def test_the_unit_exposes_little(systemd_analyze):
-    """By systemd's own judgement of a unit."""
-    command = (systemd_analyze, "security", "--offline=true", f"--threshold={EXPOSURE}", "--no-pager")
-    judged = run(*command, DEPLOY / "memberflow.service", env={"PATH": "/usr/bin:/bin"})
-    assert judged.code == 0, judged
+def test_systemd_unit_is_hardened(systemd_analyze):
+    command = (systemd_analyze, "security", "--offline=true", f"--threshold={MAX_EXPOSURE}", "--no-pager")
+    result = run(*command, DEPLOY / "memberflow.service", env={"PATH": "/usr/bin:/bin"})
+    assert result.code == 0, result

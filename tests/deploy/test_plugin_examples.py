@@ -1,4 +1,4 @@
-"""The examples in deploy/plugins, with workers and commands that have them, on a real Temporal."""
+"""Runs workers and commands with the example plugins in deploy/plugins, against a real Temporal server."""
 
 from __future__ import annotations
 
@@ -19,124 +19,125 @@ from support.harness.worker_process import WorkerProcess
 PLUGINS = ROOT / "deploy" / "plugins"
 
 
-class Plugged:
-    """A worker with a plugin, and commands that have it as well."""
+class PluginDeployment:
+    """A worker that loads a plugin, and a way to run commands that load the same plugin."""
 
-    def __init__(self, harness, plugin, *folders, **env):
-        queue = f"plugged-{uuid4()}"
-        path = ":".join(map(str, (PLUGINS, *folders)))
+    def __init__(self, harness, plugin, *directories, **env):
+        queue = f"plugin-{uuid4()}"
+        path = ":".join(map(str, (PLUGINS, *directories)))
         self.harness = harness
         self.queue = queue
-        self.plugin = {"PYTHONPATH": path, "MEMBERFLOW_PLUGINS": plugin, "MEMBERFLOW_TASK_QUEUE": queue, **env}
-        self.worker = WorkerProcess(harness.directory, harness.server.address, harness.clusters_file, self.plugin)
+        self.env = {"PYTHONPATH": path, "MEMBERFLOW_PLUGINS": plugin, "MEMBERFLOW_TASK_QUEUE": queue, **env}
+        self.worker = WorkerProcess(harness.directory, harness.server.address, harness.clusters_file, self.env)
 
     def __enter__(self):
         self.harness.write_clusters_file()
         self.worker.start()
-        eventually(lambda: "worker started" in self.worker.log_text(), "the worker")
+        eventually(lambda: "worker started" in self.worker.log_text(), "the worker to start")
         return self
 
     def __exit__(self, *_):
         self.worker.stop()
 
     def start(self, *args, **env):
-        return self.harness.command(*args, env={**self.harness.env, **self.plugin, **env}, interpreter=True)
+        return self.harness.command(*args, env={**self.harness.env, **self.env, **env}, interpreter=True)
 
-    def join(self, cluster, new, folder, *args):
-        """Lets the member join, and returns how the command ended."""
-        member_env = folder / "join.env"
+    def join(self, cluster, new, directory, *args):
+        """Run a join, start the new member, and return the result of the command."""
+        env_file = directory / "join.env"
         join = self.start(
-            *("join", cluster.name, new.name, "--peer-url", new.peer_url, "--env-file", str(member_env), *args)
+            *("join", cluster.name, new.name, "--peer-url", new.peer_url, "--env-file", str(env_file), *args)
         )
-        eventually(member_env.exists, "the handover")
-        new.start(dict(line.split("=", 1) for line in member_env.read_text().splitlines()))
+        eventually(env_file.exists, "the member env")
+        new.start(dict(line.split("=", 1) for line in env_file.read_text().splitlines()))
         return join.wait(90)
 
 
-# ---- encryption ----
+# ---- Encryption ----
 
 
 def new_key():
-    made = run("sh", "-c", "openssl rand -base64 32 | tr +/ -_", env={"PATH": "/usr/bin:/bin"})
-    return made.stdout
+    result = run("sh", "-c", "openssl rand -base64 32 | tr +/ -_", env={"PATH": "/usr/bin:/bin"})
+    return result.stdout
 
 
 @pytest.fixture
 def encrypted(harness, tmp_path):
     keys = tmp_path / "payload.keys"
     keys.write_text(new_key())
-    with Plugged(harness, "encryption:plugin", PAYLOAD_KEYS=str(keys)) as made:
-        yield made
+    with PluginDeployment(harness, "encryption:plugin", PAYLOAD_KEYS=str(keys)) as deployment:
+        yield deployment
 
 
 @pytest.fixture
 def cluster(harness):
-    """Without a change of another key. Later tests get another one: their workers have no key."""
-    made = harness.cluster(fresh=True)
-    made.single_use = True
-    return made
+    """Return a fresh cluster, with no history under another key. It is not reused, since other workers lack the key."""
+    cluster = harness.cluster(fresh=True)
+    cluster.single_use = True
+    return cluster
 
 
 @pytest.fixture
-def codec(encrypted):
-    """The URL of a codec server with the same key, for the UI at http://ui.example."""
+def codec_url(encrypted):
+    """Yield the URL of a codec server that has the same key, and accepts requests from http://ui.example."""
     port = free_port()
     command = [sys.executable, str(PLUGINS / "encryption.py"), str(port), "http://ui.example"]
-    with subprocess.Popen(command, env={**encrypted.harness.env, **encrypted.plugin}) as server:
-        eventually(lambda: is_listened_at(port), "the codec server")
+    with subprocess.Popen(command, env={**encrypted.harness.env, **encrypted.env}) as server:
+        eventually(lambda: is_listening(port), "the codec server to listen")
         yield f"http://127.0.0.1:{port}"
         server.terminate()
 
 
-def test_temporal_keeps_nothing_readable(encrypted, codec, harness, cluster, tmp_path):
-    """Who has the key reads it all: commands, and through the codec server Temporal's own command line."""
+def test_payloads_are_encrypted_in_temporal(encrypted, codec_url, harness, cluster, tmp_path):
+    """With the key, memberflow can read them, and so can the Temporal CLI through the codec server."""
     new, requester = cluster.new_member(), f"carol-{uuid4()}"
     joined = encrypted.join(cluster, new, tmp_path, "--requested-by", requester)
     assert joined.code == 0, joined
-    kept = b"".join(path.read_bytes() for path in harness.server.directory.glob("temporal.db*"))
+    database = b"".join(path.read_bytes() for path in harness.server.directory.glob("temporal.db*"))
     workflow_id = change_id(cluster.name, "join", new.name)
-    assert workflow_id.encode() in kept, "this search finds nothing at all"
-    assert requester.encode() not in kept
+    assert workflow_id.encode() in database, "the database search cannot find even plain text"
+    assert requester.encode() not in database
     assert requester in encrypted.start("changes", cluster.name, "-o", "json").wait().stdout
 
-    assert new.peer_url not in request_of(harness, workflow_id)
-    assert new.peer_url in request_of(harness, workflow_id, "--codec-endpoint", codec)
-    stranger = run("curl", "-s", "-d", "{}", "-H", "Origin: http://evil.example", f"{codec}/decode", env={})
-    assert "may not ask" in stranger.stdout
+    assert new.peer_url not in workflow_input(harness, workflow_id)
+    assert new.peer_url in workflow_input(harness, workflow_id, "--codec-endpoint", codec_url)
+    foreign_origin = run("curl", "-s", "-d", "{}", "-H", "Origin: http://evil.example", f"{codec_url}/decode", env={})
+    assert "origin not allowed" in foreign_origin.stdout
 
 
-def is_listened_at(port):
+def is_listening(port):
     with socket.socket() as client:
         return client.connect_ex(("127.0.0.1", port)) == 0
 
 
-def request_of(harness, workflow_id, *args):
-    """The request of a change, as Temporal's command line shows it."""
+def workflow_input(harness, workflow_id, *args):
+    """Return the request of a change, as the Temporal CLI shows it."""
     history = harness.temporal("workflow", "show", "--workflow-id", workflow_id, *args)
     [payload] = history["events"][0]["workflowExecutionStartedEventAttributes"]["input"]["payloads"]
     return b64decode(payload["data"]).decode(errors="replace")
 
 
-def test_a_command_without_the_key(encrypted, cluster, tmp_path):
-    """It says which file lacks the key, and a new key in front of the old one needs nothing else."""
-    ended = encrypted.start("remove", cluster.name, cluster.members[0].name, "-o", "json").wait()
-    assert ended.code == 5, ended
-    other = tmp_path / "other.keys"
-    other.write_text(new_key())
+def test_command_without_key_reports_missing_key(encrypted, cluster, tmp_path):
+    """The hint names the key file. After a rotation, the command works as long as the old key is still listed."""
+    refused = encrypted.start("remove", cluster.name, cluster.members[0].name, "-o", "json").wait()
+    assert refused.code == 5, refused
+    other_keys = tmp_path / "other.keys"
+    other_keys.write_text(new_key())
     watch = ("watch", cluster.name, cluster.members[0].name)
-    blind = encrypted.start(*watch, PAYLOAD_KEYS=str(other)).wait()
-    assert (blind.code, "add the key to the file that PAYLOAD_KEYS names" in blind.stderr) == (2, True), blind
-    other.write_text(new_key() + (tmp_path / "payload.keys").read_text())
-    assert encrypted.start(*watch, PAYLOAD_KEYS=str(other)).wait().code == 5
+    without_key = encrypted.start(*watch, PAYLOAD_KEYS=str(other_keys)).wait()
+    assert (without_key.code, "add the key to the file named by PAYLOAD_KEYS" in without_key.stderr) == (2, True), (
+        without_key
+    )
+    other_keys.write_text(new_key() + (tmp_path / "payload.keys").read_text())
+    assert encrypted.start(*watch, PAYLOAD_KEYS=str(other_keys)).wait().code == 5
 
 
-def test_a_worker_without_the_key(encrypted, harness, cluster, tmp_path):
-    """Earlier changes that it can't read are not known to it, and block nothing."""
+def test_worker_ignores_past_changes_it_cannot_decrypt(encrypted, harness, cluster, tmp_path):
     first, second, _ = cluster.members
     removed = encrypted.start("remove", cluster.name, first.name, "--force").wait()
     assert removed.code == 0, removed
-    other = tmp_path / "other.keys"
-    other.write_text(new_key())
-    with Plugged(harness, "encryption:plugin", PAYLOAD_KEYS=str(other)) as blind:
-        removed = blind.start("remove", cluster.name, second.name, "--force").wait()
+    other_keys = tmp_path / "other.keys"
+    other_keys.write_text(new_key())
+    with PluginDeployment(harness, "encryption:plugin", PAYLOAD_KEYS=str(other_keys)) as other_deployment:
+        removed = other_deployment.start("remove", cluster.name, second.name, "--force").wait()
     assert removed.code == 0, removed

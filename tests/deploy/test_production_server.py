@@ -1,7 +1,7 @@
 """
-Each promise on Temporal's production server, which the page sets up.
+Runs the guarantee tests against a production Temporal server, set up as described in docs/deploy.md.
 
-Where the promises' tests kill Temporal in the middle of a change, one of its two servers dies here.
+Where a guarantee test kills Temporal during a change, only one of the two servers is killed here.
 """
 
 from __future__ import annotations
@@ -22,72 +22,74 @@ pytestmark = pytest.mark.timeout(BUILD_TIMEOUT)
 
 
 @pytest.fixture(scope="module")
-def engine(tmp_path_factory):
-    """The server of the page."""
-    made = ProductionTemporal(tmp_path_factory.mktemp("engine"))
+def production_temporal(tmp_path_factory):
+    """Run the documented production deployment of Temporal."""
+    server = ProductionTemporal(tmp_path_factory.mktemp("temporal"))
     try:
-        made.start()
-        yield made
+        server.start()
+        yield server
     finally:
-        made.stop()
+        server.stop()
 
 
 @pytest.fixture(scope="module")
-def shared_harness(tmp_path_factory, etcd_binary, engine):
-    """As for the other tests, but with this server."""
-    harness = Harness(tmp_path_factory.mktemp("harness"), etcd_binary, engine)
+def shared_harness(tmp_path_factory, etcd_binary, production_temporal):
+    """Override the shared harness with one that uses the production server."""
+    harness = Harness(tmp_path_factory.mktemp("harness"), etcd_binary, production_temporal)
     harness.write_clusters_file()
     harness.worker = harness.start_extra_worker()
-    eventually(lambda: "worker started" in harness.worker.log_text(), "the worker")
+    eventually(lambda: "worker started" in harness.worker.log_text(), "the worker to start")
     yield harness
     harness.close()
 
 
-def test_the_page_leads_to_a_worker_that_answers(harness):
+def test_documented_setup_passes_doctor(harness):
     cluster = harness.cluster()
-    end = harness.run("doctor", "--json")
-    levels = {row["check"]: row["level"] for row in end.json["checks"]}
-    assert (end.code, levels["workers"], levels[f"cluster {cluster.name}"]) == (0, "ok", "ok"), end
+    result = harness.run("doctor", "--json")
+    levels = {check["check"]: check["level"] for check in result.json["checks"]}
+    assert (result.code, levels["workers"], levels[f"cluster {cluster.name}"]) == (0, "ok", "ok"), result
 
 
-def test_a_dead_member_is_replaced_while_temporal_lists_nothing(harness, engine):
-    """By its name the change waits, and tells the command that works: the one with its ID."""
+def test_dead_member_replaced_by_id_while_visibility_is_down(harness, production_temporal):
+    """A replacement by name waits, and suggests the equivalent command with the member ID, which succeeds."""
     cluster = harness.cluster(fresh=True)
     dead, new = dead_follower(cluster), cluster.new_member()
-    gone = cluster.id_of(dead)
-    with engine.without_visibility():
+    dead_id = cluster.id_of(dead)
+    with production_temporal.without_visibility():
         by_name = cluster.replace(dead.name, new).command
-        command = f"`memberflow replace {cluster.name} {gone} {new.name} --peer-url {new.peer_url}`"
-        eventually(lambda: command in by_name.stderr_so_far(), "the command")
+        command = f"`memberflow replace {cluster.name} {dead_id} {new.name} --peer-url {new.peer_url}`"
+        eventually(lambda: command in by_name.stderr_so_far(), "the suggested command")
         assert harness.run("cancel", cluster.name, new.name).code == 0
         by_name.wait()
-        replacement = cluster.replace(gone, new)
+        replacement = cluster.replace(dead_id, new)
         replacement.start_member()
-        end = replacement.wait()
+        result = replacement.wait()
         doctor = harness.run("doctor", "--json")
-    assert (end.code, end.json["outcome"]) == (0, "replaced"), end
-    failed = [row["check"] for row in doctor.json["checks"] if row["level"] == "fail"]
-    assert (doctor.code, failed) == (3, ["list of changes"]), doctor
+    assert (result.code, result.json["outcome"]) == (0, "replaced"), result
+    failed = [check["check"] for check in doctor.json["checks"] if check["level"] == "fail"]
+    assert (doctor.code, failed) == (3, ["visibility"]), doctor
 
 
-def test_a_command_says_that_the_database_is_away(harness, engine):
-    """Whom to ask, and whether its change has begun. Nothing of the SDK stands between its lines."""
+def test_command_reports_temporal_database_outage(harness, production_temporal):
+    """The error says whom to contact and whether the change may have started, with no SDK log lines in between."""
     join = ("join", "prod", "etcd-4", "--peer-url", "http://127.0.0.1:9")
-    with engine.without_database():
-        asked = [harness.command(*join, *more) for more in (("--dry-run",), ("--no-wait",))]
-        ends = [command.wait() for command in asked]
+    with production_temporal.without_database():
+        commands = [harness.command(*join, *options) for options in (("--dry-run",), ("--no-wait",))]
+        results = [command.wait() for command in commands]
     eventually(lambda: harness.run("doctor").code != UNAVAILABLE, "Temporal to recover")
-    for end in ends:
-        doing, what, hint = end.stderr.splitlines()
-        begun = "The request may have arrived" if doing.startswith("starting") else "This command has begun nothing"
-        assert (end.code, f"Temporal at {engine.address} answers, but its database does not" in what) == (3, True), end
-        assert hint.startswith(f"Next: ask who runs Temporal. {begun}"), end
+    for result in results:
+        progress, error, hint = result.stderr.splitlines()
+        is_in_doubt = progress.startswith("Submitting")
+        note = "Temporal may have received the request" if is_in_doubt else "Nothing was started"
+        assert result.code == 3, result
+        assert f"Temporal at {production_temporal.address} is reachable, but its database is unavailable" in error
+        assert hint.startswith(f"Next: contact your Temporal administrator. {note}"), result
 
 
-async def test_questions_are_asked_again_while_a_server_dies(engine):
-    """Each queue belongs to one server. The other one takes over those of the dead one after some seconds."""
-    client = await connect(Settings("", Path(), {"target_host": engine.address, "namespace": "default"}))
+async def test_poller_lookups_survive_server_failure(production_temporal):
+    """Each task queue is owned by one server. The survivor takes over the dead server's queues after a few seconds."""
+    client = await connect(Settings("", Path(), {"target_host": production_temporal.address, "namespace": "default"}))
     queues = [f"queue-{number}" for number in range(8)]
-    engine.kill()
+    production_temporal.kill()
     assert await asyncio.gather(*(recent_pollers(client, queue) for queue in queues)) == [{}] * len(queues)
-    engine.start_process()
+    production_temporal.start_process()

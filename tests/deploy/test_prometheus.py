@@ -1,4 +1,4 @@
-"""The rules for Prometheus, tried with its own tool."""
+"""Tests the Prometheus alerting rules with promtool."""
 
 from __future__ import annotations
 
@@ -13,43 +13,43 @@ from provisioning import ROOT, run
 from memberflow.local.processes import clean_environment
 from support.harness.etcd_tools import skip_unavailable
 
-FOLDER = ROOT / "deploy" / "prometheus"
-RULES = yaml.safe_load((FOLDER / "memberflow.rules.yaml").read_text())["groups"][0]["rules"]
-TESTS = yaml.safe_load((FOLDER / "memberflow.test.yaml").read_text())["tests"]
+RULES_DIRECTORY = ROOT / "deploy" / "prometheus"
+RULES = yaml.safe_load((RULES_DIRECTORY / "memberflow.rules.yaml").read_text())["groups"][0]["rules"]
+TESTS = yaml.safe_load((RULES_DIRECTORY / "memberflow.test.yaml").read_text())["tests"]
 
 
 @pytest.fixture(scope="module")
 def promtool(tmp_path_factory):
-    """Prometheus' tool: from PATH, or out of Debian's package."""
-    if found := shutil.which("promtool"):
-        return found
+    """Return the path of promtool, from PATH or extracted from the Debian package."""
+    if path := shutil.which("promtool"):
+        return path
     if not shutil.which("apt-get"):
-        skip_unavailable("neither promtool nor apt-get is here")
-    folder = tmp_path_factory.mktemp("prometheus")
-    subprocess.run(["apt-get", "download", "prometheus"], cwd=folder, check=True, capture_output=True, timeout=120)
-    (package,) = folder.glob("prometheus_*.deb")
-    subprocess.run(["dpkg", "--extract", package, folder], check=True, timeout=120)
-    return folder / "usr" / "bin" / "promtool"
+        skip_unavailable("neither promtool nor apt-get is installed")
+    directory = tmp_path_factory.mktemp("prometheus")
+    subprocess.run(["apt-get", "download", "prometheus"], cwd=directory, check=True, capture_output=True, timeout=120)
+    (package,) = directory.glob("prometheus_*.deb")
+    subprocess.run(["dpkg", "--extract", package, directory], check=True, timeout=120)
+    return directory / "usr" / "bin" / "promtool"
 
 
 @pytest.mark.parametrize("command", ["check rules memberflow.rules.yaml", "test rules memberflow.test.yaml"])
-def test_the_rules_alert_when_they_should(promtool, command):
-    """Prometheus accepts the rules, and each alert comes at its time, and not before."""
-    end = run(promtool, *command.split(), env=clean_environment(), cwd=FOLDER)
-    assert end.code == 0, end
+def test_rules_pass_promtool(promtool, command):
+    """The rules are valid, and each alert fires at the expected time and not before."""
+    result = run(promtool, *command.split(), env=clean_environment(), cwd=RULES_DIRECTORY)
+    assert result.code == 0, result
 
 
-def test_every_rule_is_tried_both_ways():
-    """A rule that never fires, or always, would pass otherwise."""
-    tried = [each for test in TESTS for each in test["alert_rule_test"]]
-    fired = {each["alertname"] for each in tried if each["exp_alerts"]}
-    silent = {each["alertname"] for each in tried if not each["exp_alerts"]}
-    assert fired == {rule["alert"] for rule in RULES}
-    assert silent >= fired - {"MemberflowClusterUnreadable"}  # silent for the cluster that one worker reads
+def test_every_alert_is_tested_firing_and_not_firing():
+    """Otherwise, an alert that never fires or always fires would pass."""
+    cases = [case for test in TESTS for case in test["alert_rule_test"]]
+    firing = {case["alertname"] for case in cases if case["exp_alerts"]}
+    not_firing = {case["alertname"] for case in cases if not case["exp_alerts"]}
+    assert firing == {rule["alert"] for rule in RULES}
+    # The test of MemberflowClusterUnreadable covers both cases at once: it includes a cluster that one worker can read.
+    assert not_firing >= firing - {"MemberflowClusterUnreadable"}
 
 
-def test_every_alert_leads_to_a_section_of_the_runbook():
-    """The person who is called at night finds the page open at the right place."""
+def test_every_alert_links_to_runbook_section():
     headings = re.findall(r"^#+ (.+)$", (ROOT / "docs" / "runbook.md").read_text(), re.MULTILINE)
     anchors = {re.sub(r"[^\w -]", "", heading).strip().lower().replace(" ", "-") for heading in headings}
     for rule in RULES:

@@ -1,4 +1,4 @@
-"""docs/deploy.md, systemd: its commands run as they stand there, on a Debian that systemd has booted."""
+"""Runs the commands in the systemd section of docs/deploy.md verbatim, on a Debian system booted with systemd."""
 
 from __future__ import annotations
 
@@ -14,40 +14,40 @@ from provisioning import ROOT, documented_command
 from memberflow.local.processes import free_port
 from support.harness.secure_cluster import SecureCluster
 
-MINUTES = 10 * 60
+TIMEOUT = 10 * 60
 GUIDE = (ROOT / "docs" / "deploy.md").read_text()
 
 
 @pytest.fixture
 def clusters(etcd_binary, tmp_path_factory):
-    """Two, with TLS, a password and files that only root may read."""
-    made = [SecureCluster(tmp_path_factory.mktemp(name), etcd_binary, days=300) for name in ("prod", "second")]
-    for each in made:
-        each.start()
-    yield made
-    for each in made:
-        each.stop()
+    """Yield two clusters with TLS and authentication, whose credential files only root can read."""
+    clusters = [SecureCluster(tmp_path_factory.mktemp(name), etcd_binary, days=300) for name in ("prod", "second")]
+    for cluster in clusters:
+        cluster.start()
+    yield clusters
+    for cluster in clusters:
+        cluster.stop()
 
 
-def etcdctl(cluster):
-    """The variables with which etcdctl reaches it."""
+def etcdctl_env(cluster):
+    """Return the ETCDCTL_* variables for a cluster."""
     access = cluster.access
-    given = {"CACERT": access.ca, "CERT": access.cert, "KEY": access.key, "ENDPOINTS": ",".join(access.endpoints)}
-    given |= {"USER": access.username, "PASSWORD": access.password_file.read_text()}
-    return {f"ETCDCTL_{name}": str(value) for name, value in given.items()}
+    settings = {"CACERT": access.ca, "CERT": access.cert, "KEY": access.key, "ENDPOINTS": ",".join(access.endpoints)}
+    settings |= {"USER": access.username, "PASSWORD": access.password_file.read_text()}
+    return {f"ETCDCTL_{name}": str(value) for name, value in settings.items()}
 
 
-@pytest.mark.timeout(3 * MINUTES)
-def test_the_service_answers_where_setup_ran_before(bare_debian, clusters, server, dist, tmp_path):
-    """The worker reads copies of root's files, shows its metrics, and stops in its time."""
-    ready = bare_debian.install("systemd-sysv", "dbus", "python3", "curl")
-    assert ready.code == 0, ready
-    page = GUIDE.partition("\n## systemd\n")[2].partition("\n## ")[0]
-    install, check = re.findall(r"^```sh\n(.*?)^```", page, re.MULTILINE | re.DOTALL)
-    [renew] = re.findall(r"`(cd /etc/memberflow/files [^`]+)`", page)
-    [add] = re.findall(r"`(env -u [^`]+)`", page)
-    [loop] = re.findall(r"^for .*?^done$", install, re.MULTILINE | re.DOTALL)
-    second = " ".join(f"{name}={shlex.quote(value)}" for name, value in etcdctl(clusters[1]).items())
+@pytest.mark.timeout(3 * TIMEOUT)
+def test_documented_systemd_service_works_after_setup(bare_debian, clusters, server, dist, tmp_path):
+    """The worker reads copies of root's credential files, serves /readyz, and stops within its timeout."""
+    installed = bare_debian.install("systemd-sysv", "dbus", "python3", "curl")
+    assert installed.code == 0, installed
+    section = GUIDE.partition("\n## systemd\n")[2].partition("\n## ")[0]
+    install, check = re.findall(r"^```sh\n(.*?)^```", section, re.MULTILINE | re.DOTALL)
+    [renew_certificates] = re.findall(r"`(cd /etc/memberflow/files [^`]+)`", section)
+    [add_cluster] = re.findall(r"`(env -u [^`]+)`", section)
+    [copy_loop] = re.findall(r"^for .*?^done$", install, re.MULTILINE | re.DOTALL)
+    second_env = " ".join(f"{name}={shlex.quote(value)}" for name, value in etcdctl_env(clusters[1]).items())
     metrics, queue, home = f"127.0.0.1:{free_port()}", uuid4().hex, bare_debian.directory / "root"
     shutil.rmtree(home)
     copy_repository(home)
@@ -60,17 +60,17 @@ def test_the_service_answers_where_setup_ran_before(bare_debian, clusters, serve
         {install}
         export MEMBERFLOW_TASK_QUEUE={queue}
         {check}
-        {second} {add}
+        {second_env} {add_cluster}
         cd /etc/memberflow
-        {loop}
+        {copy_loop}
         {check}
-        {renew}
+        {renew_certificates}
         curl --fail --silent http://{metrics}/readyz
         systemctl stop memberflow
         systemctl show memberflow --property=User,Result,ExecMainStatus
         """
-    ended = bare_debian.boot(script, tmp_path.parent, etcdctl(clusters[0]), timeout=MINUTES)
-    assert ended.code == 0, ended
-    assert "cluster prod answer" in ended.stdout
-    assert "cluster prod, cluster second answer" in ended.stdout
-    assert {"User=memberflow", "Result=success", "ExecMainStatus=0"} <= set(ended.stdout.splitlines())
+    result = bare_debian.boot(script, tmp_path.parent, etcdctl_env(clusters[0]), timeout=TIMEOUT)
+    assert result.code == 0, result
+    assert "Reachable clusters: prod." in result.stdout
+    assert "Reachable clusters: prod, second." in result.stdout
+    assert {"User=memberflow", "Result=success", "ExecMainStatus=0"} <= set(result.stdout.splitlines())

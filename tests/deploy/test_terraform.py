@@ -1,4 +1,4 @@
-"""deploy/provisioning/terraform, run by Terraform or OpenTofu. A machine is a process with an address of its own."""
+"""Runs the module in deploy/provisioning/terraform. Each machine is simulated by a process with its own address."""
 
 from __future__ import annotations
 
@@ -12,9 +12,9 @@ from support.harness.etcd_tools import skip_unavailable
 
 TERRAFORM = EXAMPLES / "terraform"
 BINARY = shutil.which("tofu") or shutil.which("terraform")
-# Of the machine with this ID, on loopback.
+# The loopback address of the machine with the given ID.
 ADDRESS = 'format("127.%d.%d.%d", [for at in [0, 2, 4] : parseint(substr(ID, at, 2), 16)]...)'
-MACHINES = """
+CONFIGURATION = """
 variable "machines" {
   type = set(string)
 }
@@ -35,70 +35,70 @@ module "members" {
 
 
 class Terraform:
-    """A configuration with the example's module, and with machines that boot as the example says."""
+    """A configuration that uses the example module, with machines that boot as the module's comment describes."""
 
     def __init__(self, host, cluster):
         self.host = host
         self.directory = host.directory / "configuration"
         shutil.copytree(TERRAFORM, self.directory / "terraform")
-        values = {
+        placeholders = {
             "BOOT": str(self._boot_script(cluster.name)),
             "CLUSTER": cluster.name,
             "OTHERS": json.dumps({member.name: member.peer_url for member in cluster.members}),
             "ADDRESS_OF_SELF": ADDRESS.replace("ID", "self.id"),
             "ADDRESS_OF_EACH": ADDRESS.replace("ID", "each.id"),
         }
-        text = re.sub("|".join(values), lambda found: values[found[0]], MACHINES)
+        text = re.sub("|".join(placeholders), lambda match: placeholders[match[0]], CONFIGURATION)
         (self.directory / "main.tf").write_text(text)
-        cluster.cleanups.append(self._switch_off)
+        cluster.cleanups.append(self._stop_machines)
         self.run("init")
 
-    def run(self, *words, machines=("web-6",)):
+    def run(self, *args, machines=("web-6",)):
         (self.directory / "terraform.tfvars.json").write_text(json.dumps({"machines": machines}))
-        done = self.host.run(BINARY, *words, "-input=false", "-no-color", cwd=self.directory)
-        assert done.code == 0, done
+        result = self.host.run(BINARY, *args, "-input=false", "-no-color", cwd=self.directory)
+        assert result.code == 0, result
 
     def _boot_script(self, cluster):
-        """Runs the lines of the example in the background. Its arguments are the machine's ID and address."""
+        """Write a script that runs the documented boot commands in the background, given a machine ID and address."""
         example = (TERRAFORM / "main.tf").read_text()
         lines = re.findall(r"^#   (until .*|systemctl .*)$", example, re.MULTILINE)
-        folder = self.host.directory
+        directory = self.host.directory
         etcd = (
-            f"set -a; . {folder}/$1.env; exec {self.host.harness.binary} --data-dir {folder}/$1.etcd"
+            f"set -a; . {directory}/$1.env; exec {self.host.harness.binary} --data-dir {directory}/$1.etcd"
             " --listen-peer-urls http://$2:2380 --listen-client-urls http://$2:2379 --advertise-client-urls http://$2:2379"
         )
-        changes = {
+        substitutions = {
             "prod": cluster,
             '"$(cat /var/lib/cloud/data/instance-id)"': '"$1"',
-            "/etc/etcd/join.env": f"{folder}/$1.env",
+            "/etc/etcd/join.env": f"{directory}/$1.env",
             "sleep 5": "sleep 0.2",
             "systemctl enable --now etcd": etcd,
         }
-        boot = re.sub("|".join(map(re.escape, changes)), lambda found: changes[found[0]], "\n".join(lines))
-        script = folder / "boot"
-        script.write_text(f"#!/bin/sh\n({boot}) >{folder}/$1.log 2>&1 &\necho $! >{folder}/$1.pid\n")
+        boot = re.sub("|".join(map(re.escape, substitutions)), lambda match: substitutions[match[0]], "\n".join(lines))
+        script = directory / "boot"
+        script.write_text(f"#!/bin/sh\n({boot}) >{directory}/$1.log 2>&1 &\necho $! >{directory}/$1.pid\n")
         script.chmod(0o755)
         return script
 
-    def _switch_off(self):
+    def _stop_machines(self):
         for file in self.host.directory.glob("*.pid"):
             self.host.kill_pid_in(file)
 
 
-def test_a_replaced_machine_is_a_new_member(host, harness):
-    """Twice, and each time the old member leaves. Then the machine is taken away, and its member leaves before it."""
+def test_replacing_machine_replaces_its_member(host, harness):
+    """The machine is created, replaced twice and destroyed. Its old member is removed each time."""
     if BINARY is None:
         skip_unavailable("neither tofu nor terraform is installed")
     cluster = harness.cluster()
-    old = host.voters(cluster)
+    initial_voters = host.voters(cluster)
     terraform = Terraform(host, cluster)
-    seen = set()
+    earlier_members = set()
     for options in ((), *[('-replace=terraform_data.machine["web-6"]',)] * 2):
         terraform.run("apply", "-auto-approve", *options)
-        [new] = host.voters(cluster) - old
-        assert new not in seen
-        seen.add(new)
+        [new] = host.voters(cluster) - initial_voters
+        assert new not in earlier_members
+        earlier_members.add(new)
     terraform.run("plan", "-detailed-exitcode")
     terraform.run("apply", "-auto-approve", machines=())
-    assert host.voters(cluster) == old
-    assert len(cluster.member_list()) == len(old)
+    assert host.voters(cluster) == initial_voters
+    assert len(cluster.member_list()) == len(initial_voters)

@@ -1,4 +1,4 @@
-"""Prints the table of `make frozen`, from the reports that pytest wrote of its runs."""
+"""Print the results table of `make frozen` from pytest's JUnit XML reports."""
 
 from __future__ import annotations
 
@@ -6,37 +6,37 @@ import sys
 from collections import Counter, defaultdict
 from xml.etree import ElementTree as ET
 
-#: The code of a call that took effect after its receiver was thawed.
-EFFECT = "OK"
+#: The gRPC status of a request that took effect after its recipient was thawed.
+TOOK_EFFECT = "OK"
 
 
-def properties(case: ET.Element) -> dict[str, str]:
-    """The properties that a test recorded."""
-    return {found.attrib["name"]: found.attrib["value"] for found in case.iter("property")}
+def properties(testcase: ET.Element) -> dict[str, str]:
+    """Return the properties that a test recorded."""
+    return {element.attrib["name"]: element.attrib["value"] for element in testcase.iter("property")}
 
 
-def failed(case: ET.Element) -> bool:
-    return case.find("failure") is not None or case.find("error") is not None
+def has_failed(testcase: ET.Element) -> bool:
+    return testcase.find("failure") is not None or testcase.find("error") is not None
 
 
 def main(reports: list[str]) -> None:
-    """One line for each row: its runs, its failures, the answers that the frozen call got from etcd."""
+    """Print one row per scenario, with its runs, its failures, and etcd's responses to the frozen request."""
     runs, failures = Counter[str](), Counter[str]()
-    answers: defaultdict[str, Counter[str]] = defaultdict(Counter)
+    responses: defaultdict[str, Counter[str]] = defaultdict(Counter)
     for report in reports:
-        for case in ET.parse(report).iter("testcase"):
-            found = properties(case)
-            row = found.get("row")
-            if row is None:
+        for testcase in ET.parse(report).iter("testcase"):
+            recorded = properties(testcase)
+            scenario = recorded.get("scenario")
+            if scenario is None:
                 continue
-            runs[row] += 1
-            failures[row] += failed(case)
-            answers[row][found.get("frozen call") or "no answer"] += 1
-    print("| row | runs | failures | the frozen call took effect | other answers to it |")
+            runs[scenario] += 1
+            failures[scenario] += has_failed(testcase)
+            responses[scenario][recorded.get("response") or "no response"] += 1
+    print("| scenario | runs | failures | frozen request took effect | other responses |")
     print("|---|---|---|---|---|")
-    for row in runs:
-        refused = ", ".join(f"{count} {code}" for code, count in answers[row].most_common() if code != EFFECT)
-        print(f"| {row} | {runs[row]} | {failures[row]} | {answers[row][EFFECT]} | {refused or '-'} |")
+    for scenario, counts in responses.items():
+        others = ", ".join(f"{count} {code}" for code, count in counts.most_common() if code != TOOK_EFFECT)
+        print(f"| {scenario} | {runs[scenario]} | {failures[scenario]} | {counts[TOOK_EFFECT]} | {others or '-'} |")
 
 
 if __name__ == "__main__":

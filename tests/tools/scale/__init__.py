@@ -1,1 +1,1 @@
-"""What many waiting changes cost the worker and Temporal: `make scale`."""
+"""`make scale`: measures the resources that many waiting changes consume in the worker and in Temporal."""

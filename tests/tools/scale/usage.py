@@ -1,4 +1,4 @@
-"""What a process uses, by Linux's own word."""
+"""Reads the resource usage of a process from /proc."""
 
 from __future__ import annotations
 
@@ -6,28 +6,28 @@ import os
 from dataclasses import dataclass
 from pathlib import Path
 
-_TICKS = os.sysconf("SC_CLK_TCK")
+_TICKS_PER_SECOND = os.sysconf("SC_CLK_TCK")
 
 
 @dataclass(frozen=True)
 class Usage:
-    #: Seconds of a core since the start of the process.
-    cpu: float
+    #: CPU time since the process started.
+    cpu_seconds: float
     megabytes: float
     threads: int
-    #: Open files, connections among them.
-    files: int
+    #: Open file descriptors, including sockets.
+    open_files: int
 
 
-def usage_of(pid: int) -> Usage:
-    """Of one process, without its children."""
-    folder = Path("/proc") / str(pid)
-    # The name of the process, in parentheses, may hold spaces.
-    numbers = (folder / "stat").read_text().rpartition(")")[2].split()
-    status = dict(line.split(":", 1) for line in (folder / "status").read_text().splitlines())
+def read_usage(pid: int) -> Usage:
+    """Return the usage of one process, excluding its children."""
+    directory = Path("/proc") / str(pid)
+    # The process name is in parentheses, and may contain spaces.
+    stat_fields = (directory / "stat").read_text().rpartition(")")[2].split()
+    status = dict(line.split(":", 1) for line in (directory / "status").read_text().splitlines())
     return Usage(
-        cpu=(int(numbers[11]) + int(numbers[12])) / _TICKS,
+        cpu_seconds=(int(stat_fields[11]) + int(stat_fields[12])) / _TICKS_PER_SECOND,
         megabytes=int(status["VmRSS"].split()[0]) / 1024,
         threads=int(status["Threads"]),
-        files=len(list((folder / "fd").iterdir())),
+        open_files=len(list((directory / "fd").iterdir())),
     )

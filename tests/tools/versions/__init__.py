@@ -1,1 +1,1 @@
-"""The same changes on clusters of every supported version, and on clusters of two neighbours."""
+"""`make versions`: runs the same changes on every supported etcd version, and on clusters that mix two versions."""

@@ -1,8 +1,8 @@
 """
-Every change on clusters of every supported version, and of two neighbours.
+Run every operation on each supported etcd version, and on clusters that mix two adjacent minor versions.
 
-`make versions` takes ten minutes, and prints a row for each cluster. The exit code is 1 when a change did not end as it
-should. With `--build` it only builds the servers.
+`make versions` takes about ten minutes, and prints one row per cluster. It exits with code 1 if a change did not have
+the expected outcome. With `--build`, it only builds the etcd binaries.
 """
 
 from __future__ import annotations
@@ -13,40 +13,48 @@ import sys
 from support.harness.core import Harness
 from support.harness.etcd_versions import MINORS, latest_binary
 from tools.environment import standalone_harness
-from tools.versions.courses import COURSES, MIXES, TOO_OLD, Mix, build, refused_by_etcd, took
+from tools.versions.scenarios import (
+    MIXES,
+    SCENARIOS,
+    TOO_OLD,
+    VersionMix,
+    build_cluster,
+    join_too_old_member,
+    time_scenario,
+)
 
-HEADS = ("voters ← new members", *COURSES)
+HEADINGS = ("voters (**leader**) ← new members", *SCENARIOS)
 
 
-def row_of(harness: Harness, mix: Mix) -> tuple[str, ...]:
-    """The seconds of each course, or why it failed. Each failure is followed by a fresh cluster."""
-    cells, cluster = [], build(harness, mix)
-    for course in COURSES.values():
+def run_scenarios(harness: Harness, mix: VersionMix) -> tuple[str, ...]:
+    """Return a row with the duration of each scenario. After a failure, the row continues on a fresh cluster."""
+    cells, cluster = [], build_cluster(harness, mix)
+    for scenario in SCENARIOS.values():
         try:
-            cells.append(f"{took(course, cluster, mix):.1f} s")
+            cells.append(f"{time_scenario(scenario, cluster, mix):.1f} s")
         except AssertionError as error:
             print(error, file=sys.stderr)
             cells.append("**FAILED**")
             harness.clean_up()
-            cluster = build(harness, mix)
+            cluster = build_cluster(harness, mix)
     harness.clean_up()
     return (str(mix), *cells)
 
 
-def too_old_row(harness: Harness, mix: Mix) -> tuple[str, ...]:
-    """Etcd itself does not start this newcomer."""
-    cluster = build(harness, mix)
+def run_too_old_member(harness: Harness, mix: VersionMix) -> tuple[str, ...]:
+    """Return the row for a new member that is too old for etcd to start it."""
+    cluster = build_cluster(harness, mix)
     try:
-        seconds = refused_by_etcd(cluster, mix)
-        cell = f"rolled back after a `start_timeout` of {seconds}"
+        start_timeout = join_too_old_member(cluster, mix)
+        cell = f"rolled back after a `start_timeout` of {start_timeout}"
     except AssertionError as error:
         print(error, file=sys.stderr)
         cell = "**FAILED**"
     harness.clean_up()
-    return (str(mix), cell, *("" for _ in list(COURSES)[1:]))
+    return (str(mix), cell, *("" for _ in list(SCENARIOS)[1:]))
 
 
-def line(cells: tuple[str, ...]) -> str:
+def format_row(cells: tuple[str, ...]) -> str:
     return "| " + " | ".join(cells) + " |"
 
 
@@ -55,14 +63,14 @@ def main() -> int:
     parser.add_argument("--build", action="store_true")
     for minor in MINORS:
         latest_binary(minor)
-    if parser.parse_args().build:
+    if parser.parse_args().build_cluster:
         return 0
-    lines = [line(HEADS), line(("---",) * len(HEADS))]
+    lines = [format_row(HEADINGS), format_row(("---",) * len(HEADINGS))]
     print(*lines, sep="\n", flush=True)
     with standalone_harness("versions") as harness:
-        for take, mixes in ((row_of, MIXES), (too_old_row, TOO_OLD)):
+        for run_row, mixes in ((run_scenarios, MIXES), (run_too_old_member, TOO_OLD)):
             for mix in mixes:
-                lines.append(line(take(harness, mix)))
+                lines.append(format_row(run_row(harness, mix)))
                 print(lines[-1], flush=True)
     return 1 if "FAILED" in "".join(lines) else 0
 
