@@ -1,4 +1,4 @@
-"""A cancel of a join, at every stage: by the command line, and by Temporal's own."""
+"""Cancelling a join at every stage, with `memberflow cancel` and with the Temporal CLI."""
 
 from __future__ import annotations
 
@@ -8,38 +8,38 @@ from blocked_joins import added, before_promote, cancel_on_request, in_preflight
 from support.harness.core import assert_exits_cleanly, eventually
 
 
-@pytest.mark.parametrize("by", ["the command", "Temporal"])
-@pytest.mark.parametrize("reach", [in_preflight, queued, added, syncing, before_promote])
-def test_cancelled(harness, reach, by):
-    """Nothing of it is left. The command waits until the rollback is done."""
+@pytest.mark.parametrize("client", ["memberflow", "Temporal"])
+@pytest.mark.parametrize("block_join", [in_preflight, queued, added, syncing, before_promote])
+def test_cancel_rolls_back_join(harness, block_join, client):
+    """The membership is unchanged afterward, and the command waits for the rollback to finish."""
     cluster = harness.cluster()
     before = cluster.roles()
-    stage = reach(harness, cluster)
-    new, workflow_id = stage.join.new, cluster.workflow_id(stage.join.new)
-    if by == "Temporal":
+    blocked = block_join(harness, cluster)
+    new, workflow_id = blocked.join.new, cluster.workflow_id(blocked.join.new)
+    if client == "Temporal":
         harness.cancel(workflow_id)
     else:
-        end = harness.run("cancel", cluster.name, new.name, "--json")
-        assert (end.code, end.json["outcome"]) == (0, "cancelled"), end
-    end = stage.join.wait()
-    assert (end.code, end.json["outcome"]) == (1, "cancelled"), end
+        result = harness.run("cancel", cluster.name, new.name, "--json")
+        assert (result.code, result.json["outcome"]) == (0, "cancelled"), result
+    result = blocked.join.wait()
+    assert (result.code, result.json["outcome"]) == (1, "cancelled"), result
     assert harness.status(workflow_id) == "WORKFLOW_EXECUTION_STATUS_CANCELED"
-    assert cluster.counts() == stage.rolled_back
+    assert cluster.counts() == blocked.rolled_back
     if new.process:
         assert_exits_cleanly(new)
-    if stage.ahead:
-        harness.cancel(cluster.workflow_id(stage.ahead.new))
-        stage.ahead.wait_for_exit()
+    if blocked.ahead:
+        harness.cancel(cluster.workflow_id(blocked.ahead.new))
+        blocked.ahead.wait_for_exit()
     assert before == cluster.roles()
 
 
-def test_cancelled_while_the_add_is_in_flight(harness):
-    """No act is torn: it goes back once the add has ended, and knows the learner that it added."""
+def test_cancel_during_member_add_removes_the_learner(harness):
+    """A mutation is never interrupted: the rollback starts after MemberAdd returns, so it knows the learner's ID."""
     cluster = harness.cluster()
     before, new = cluster.roles(), cluster.new_member()
-    asked = cancel_on_request(harness, cluster, "MemberAdd", cluster.workflow_id(new))
+    cancel_commands = cancel_on_request(harness, cluster, "MemberAdd", cluster.workflow_id(new))
     join = cluster.join(new)
-    assert eventually(lambda: asked, "the add")[0].wait().code == 0
-    end = join.wait()
-    assert (end.code, end.json["outcome"]) == (1, "cancelled"), end
+    assert eventually(lambda: cancel_commands, "the MemberAdd request")[0].wait().code == 0
+    result = join.wait()
+    assert (result.code, result.json["outcome"]) == (1, "cancelled"), result
     assert (before, cluster.counts()) == (cluster.roles(), (1, 0, 1))

@@ -1,4 +1,4 @@
-"""Machines whose clocks are wrong, as on a first boot before NTP: the command's, and the worker's."""
+"""Clock skew on the CLI's and the worker's machines, as on a first boot before NTP has synchronized."""
 
 from __future__ import annotations
 
@@ -13,19 +13,19 @@ from support.harness.worker_process import WorkerProcess
 
 
 @pytest.fixture
-def late_worker(harness):
-    """The only worker. Its clock is 20 minutes ahead of Temporal's."""
+def skewed_worker(harness):
+    """Replace the shared worker with one whose clock is 20 minutes ahead of Temporal's."""
     harness.worker.stop()
     worker = WorkerProcess(harness.directory, harness.server.address, harness.clusters_file, skewed_clock_env("+20m"))
     worker.start()
-    eventually(lambda: "worker started" in worker.log_text(), "the worker")
+    eventually(lambda: "worker started" in worker.log_text(), "the worker to start")
     yield worker
     worker.stop()
     harness.worker.start()
 
 
-def test_clocks_that_are_ahead(harness, late_worker):
-    """No side takes the other for dead, a call without an answer is settled, and `doctor` names both clocks."""
+def test_join_tolerates_clock_skew_and_doctor_reports_it(harness, skewed_worker):
+    """The CLI does not mistake the worker for dead, a lost response is reconciled, and `doctor` reports both clocks."""
     cluster = harness.cluster()
     new = cluster.new_member()
     env = {**harness.env, **skewed_clock_env("+75s")}
@@ -36,8 +36,8 @@ def test_clocks_that_are_ahead(harness, late_worker):
     cluster.inject(Fault("MemberAdd", "lose"))
     added = run("join", cluster.name, new.name, "--peer-url", new.peer_url, "--until", "added")
     assert (added.code, added.json["outcome"], "no worker" in added.stderr) == (0, "added", False), added
-    told = str(run("doctor").json["checks"])
-    assert "the clock of this machine is 75 s ahead of Temporal's" in told
-    assert re.search(r"the clock of a worker is 120\d s ahead of Temporal's", told)
+    checks = str(run("doctor").json["checks"])
+    assert "the clock on this machine is 75s ahead of the Temporal server" in checks
+    assert re.search(r"the clock on a worker is 120\ds ahead of the Temporal server", checks)
     cancelled = run("cancel", cluster.name, new.name)
     assert (cancelled.code, len(cluster.member_list())) == (0, 3), cancelled

@@ -1,4 +1,4 @@
-"""Others' hands: somebody else's learner in the slot, and a real etcdctl that acts at the same time."""
+"""Interference from other clients: a foreign learner in the learner slot, and concurrent changes made with etcdctl."""
 
 from __future__ import annotations
 
@@ -10,6 +10,8 @@ from functools import partial
 import pytest
 
 from memberflow.local.etcd_cluster import LocalMember
+from memberflow.membership.codes import Code
+from memberflow.membership.failures import Failure
 from memberflow.messages.ids import change_id
 from support.harness.core import (
     LOOSE,
@@ -26,20 +28,20 @@ from support.harness.relay import Fault
 
 
 class Etcdctl:
-    """etcd's own client, as an operator uses it; it speaks to the members and not to their relays."""
+    """Runs etcdctl as an operator would, bypassing the relays."""
 
     def __init__(self, binary: str) -> None:
         self._binary = binary
 
     def run(self, cluster: Cluster, *args: str) -> str:
-        """Through the leader: a member that is being removed may not answer any more, and only it moves its lead."""
+        """Run a command against the leader: a member being removed may not respond, and move-leader requires it."""
         command = [self._binary, f"--endpoints={cluster.leader().client_url}", *args]
-        ran = subprocess.run(command, capture_output=True, text=True, timeout=20, check=False)
-        assert ran.returncode == 0, ran.stderr
-        return ran.stdout
+        completed = subprocess.run(command, capture_output=True, text=True, timeout=20, check=False)
+        assert completed.returncode == 0, completed.stderr
+        return completed.stdout
 
     def add_learner(self, cluster: Cluster, name: str, peer_url: str) -> str:
-        """The learner's ID."""
+        """Add a learner and return its ID."""
         added = json.loads(
             self.run(cluster, "--write-out=json", "member", "add", name, "--learner", f"--peer-urls={peer_url}")
         )
@@ -51,69 +53,74 @@ class Etcdctl:
     def promote(self, cluster: Cluster, member_id: str) -> None:
         self.run(cluster, "member", "promote", member_id)
 
-    def move_leader(self, cluster: Cluster, to: LocalMember) -> None:
-        self.run(cluster, "move-leader", cluster.id_of(to))
-        eventually(lambda: cluster.leader() is to, "the member to lead")
+    def move_leader(self, cluster: Cluster, transferee: LocalMember) -> None:
+        self.run(cluster, "move-leader", cluster.id_of(transferee))
+        eventually(lambda: cluster.leader() is transferee, "the leadership transfer")
 
 
 @pytest.fixture(scope="session")
 def etcdctl():
-    """The etcdctl of the version that the tests run."""
+    """Return the etcdctl that matches the tests' etcd version."""
     return Etcdctl(str(tool("etcdctl")))
 
 
-def test_the_tool_is_of_the_server_s_version():
-    """One place pins it: memberflow/local/etcd/version.json."""
+def test_etcdctl_version_matches_server():
+    """The version is pinned in memberflow/local/etcd/version.json."""
     assert f"require go.etcd.io/etcd/etcdctl/v3 v{pinned_version()}" in (GO_MODULES / "etcdctl" / "go.mod").read_text()
 
 
-def not_by_us(end: CommandResult) -> bool:
-    return "not by this change" in " ".join(end.json["warnings"])
+def warns_done_by_others(result: CommandResult) -> bool:
+    """Return whether the outcome warns that another client performed the step."""
+    return Code.DONE_BY_OTHERS in result.json["warning_codes"] and "not by this change" in " ".join(
+        result.json["warnings"]
+    )
 
 
-def just_before(harness: Harness, cluster: Cluster, activity: str, workflow_id: str, act: Callable[[], object]) -> None:
-    """Has `act` done once, after the activity's own last look has been answered and before it sends its call."""
+def before_mutation(
+    harness: Harness, cluster: Cluster, activity: str, workflow_id: str, action: Callable[[], object]
+) -> None:
+    """Run `action` once, between the mutation activity's last status check and its request."""
     done: list[object] = []
 
-    def look_answered() -> None:
+    def on_status_check() -> None:
         if not done and activity in harness.pending(workflow_id):
-            done.append(act)
-            act()
+            done.append(action)
+            action()
 
     leader = cluster.relays[cluster.leader().name]
-    leader.inject(Fault("MemberList", "pass", times=None, on_response=look_answered))
+    leader.inject(Fault("MemberList", "pass", times=None, on_response=on_status_check))
 
 
-# ---- somebody else's learner takes the slot ----
+# ---- A foreign learner occupies the learner slot ----
 
 
-def waits_for_slot(harness: Harness, cluster: Cluster, etcdctl: Etcdctl) -> tuple[Join, str]:
-    """A join that waits for somebody else's learner, and that learner's ID."""
-    foreign = etcdctl.add_learner(cluster, "stranger", cluster.new_member("stranger").peer_url)
+def join_blocked_by_learner(harness: Harness, cluster: Cluster, etcdctl: Etcdctl) -> tuple[Join, str]:
+    """Start a join that waits for a foreign learner, and return the join and that learner's ID."""
+    foreign = etcdctl.add_learner(cluster, "foreign", cluster.new_member("foreign").peer_url)
     join = cluster.join(cluster.new_member())
-    reason = f"learner {foreign} (not started)"
-    eventually(lambda: reason in join.command.stderr_so_far(), "the join to say what it waits for")
+    reason = f"learner slot is taken by {foreign} (not started)"
+    eventually(lambda: reason in join.command.stderr_so_far(), "the join to report the foreign learner")
     workflow_id = cluster.workflow_id(join.new)
-    eventually(lambda: "takes the learner slot" in harness.heartbeat(workflow_id), "the wait to tell it too")
+    eventually(lambda: Code.FOREIGN_LEARNER_PRESENT in harness.heartbeat(workflow_id), "the wait code in the heartbeat")
     return join, foreign
 
 
-def test_it_is_waited_for(harness, etcdctl):
-    """With the reason shown and without the turn; once it is gone the join goes on."""
+def test_join_waits_for_foreign_learner(harness, etcdctl):
+    """The join shows the reason, does not hold the cluster lock, and continues once the learner is removed."""
     cluster = harness.cluster()
     cluster.policy = LOOSE
-    join, foreign = waits_for_slot(harness, cluster, etcdctl)
-    seen = harness.run("status", cluster.name, "--json").json
-    assert seen["lock"]["holder"] == ""
+    join, foreign = join_blocked_by_learner(harness, cluster, etcdctl)
+    status = harness.run("status", cluster.name, "--json").json
+    assert status["lock"]["holder"] == ""
     etcdctl.remove(cluster, foreign)
     join.start_member()
-    end = join.wait()
-    assert (end.code, end.json["outcome"]) == (0, "promoted"), end
+    result = join.wait()
+    assert (result.code, result.json["outcome"]) == (0, "promoted"), result
     assert cluster.counts() == (1, 1, 0)
 
 
-def test_its_name_makes_it_a_voter(harness, etcdctl):
-    """The join that waits names the command, and so does `status`. A join that runs is known by its name, too."""
+def test_foreign_learner_can_be_promoted_by_name(harness, etcdctl):
+    """The waiting join and `status` both suggest the command. A running join can also be attached to by name."""
     cluster = harness.cluster()
     stuck = cluster.new_member("stuck")
     etcdctl.add_learner(cluster, stuck.name, stuck.peer_url)
@@ -122,39 +129,39 @@ def test_its_name_makes_it_a_voter(harness, etcdctl):
     stuck.wait_until_serving()
     join = cluster.join(cluster.new_member())
     command = f"join {cluster.name} {stuck.name}"
-    eventually(lambda: f"`memberflow {command}` makes it a voter" in join.command.stderr_so_far(), "the way out")
+    eventually(lambda: f"promote it with `memberflow {command}`" in join.command.stderr_so_far(), "the hint")
     assert f"`memberflow {command}`" in harness.run("status", cluster.name).stdout
     assert harness.run("join", cluster.name, join.new.name, "--timeout", "1s").code == 4
     unknown = harness.run("join", cluster.name, "nobody")
-    assert (unknown.code, "a new member needs --peer-url" in unknown.stderr) == (2, True), unknown
-    end = harness.run(*command.split(), "--json")
-    assert (end.code, end.json["outcome"]) == (0, "promoted"), end
+    assert (unknown.code, "--peer-url is required" in unknown.stderr) == (2, True), unknown
+    result = harness.run(*command.split(), "--json")
+    assert (result.code, result.json["outcome"]) == (0, "promoted"), result
     join.start_member()
     assert join.wait().code == 0
 
 
-def test_it_does_not_block_the_removal_of_a_dead_voter(harness, etcdctl):
-    """The removal warns of it and leaves it alone."""
+def test_foreign_learner_does_not_block_removal_of_dead_voter(harness, etcdctl):
+    """The removal warns about the learner and leaves it in place."""
     cluster = harness.cluster(fresh=True)
     cluster.policy = LOOSE
-    foreign = etcdctl.add_learner(cluster, "stranger", cluster.new_member("stranger").peer_url)
+    foreign = etcdctl.add_learner(cluster, "foreign", cluster.new_member("foreign").peer_url)
     dead = follower(cluster)
     dead.kill()
-    end = cluster.remove(dead.name).wait()
-    assert (end.code, end.json["outcome"]) == (0, "removed"), end
-    assert foreign in " ".join(end.json["warnings"])
+    result = cluster.remove(dead.name).wait()
+    assert (result.code, result.json["outcome"]) == (0, "removed"), result
+    assert foreign in " ".join(result.json["warnings"])
     assert cluster.roles()[foreign] == "learner"
 
 
-# ---- the same member, at the same time: a join ----
+# ---- etcdctl acts on the same member during a join ----
 
 
 @pytest.mark.parametrize("starts", [True, False])
-def test_it_adds_the_member_first(harness, etcdctl, starts):
+def test_join_adopts_learner_added_by_etcdctl(harness, etcdctl, starts):
     """
-    Our add comes second, if at all. The join goes on with that learner, and never removes it.
+    The join continues with the learner that etcdctl added, and never removes it.
 
-    The learner is in the list before the answer to ours, which etcd refuses.
+    If the join sends its own MemberAdd at all, the learner is listed before etcd rejects that request.
     """
     cluster = harness.cluster()
     cluster.policy = {} if starts else {"start_timeout": "2s"}
@@ -164,80 +171,81 @@ def test_it_adds_the_member_first(harness, etcdctl, starts):
         etcdctl.add_learner(cluster, new.name, new.peer_url)
         cluster.inject(Fault("MemberAdd", "delay", seconds=0.5))
 
-    just_before(harness, cluster, "add_learner", cluster.workflow_id(new), add)
+    before_mutation(harness, cluster, "add_learner", cluster.workflow_id(new), add)
     join = cluster.join(new)
     join.member_env()
     if starts:
         join.start_member()
-    end = join.wait()
-    assert any("was not added by this change" in warning for warning in end.json["warnings"]), end
+    result = join.wait()
+    assert any("was not added by this change" in warning for warning in result.json["warnings"]), result
     if starts:
-        assert (end.code, end.json["outcome"]) == (0, "promoted"), end
+        assert (result.code, result.json["outcome"]) == (0, "promoted"), result
     else:
-        assert (end.code, end.json["outcome"]) == (1, "failed"), end
+        assert (result.code, result.json["outcome"]) == (1, "failed"), result
         assert cluster.roles()[cluster.id_of(new)] == "learner"
     assert not cluster.sent("MemberRemove")
 
 
-@pytest.mark.parametrize("moment", ["while it is held", "just before ours"])
-def test_it_promotes_the_member_first(harness, etcdctl, moment):
-    """That is success, and said to be another's; nothing is attempted again."""
+@pytest.mark.parametrize("moment", ["while awaiting approval", "just before MemberPromote"])
+def test_join_succeeds_when_etcdctl_promotes_first(harness, etcdctl, moment):
+    """The promotion is attributed to another client, and is not retried."""
     cluster = harness.cluster()
     new = cluster.new_member()
     join = cluster.join(new, "--hold-before", "promote")
     join.start_member()
     workflow_id = cluster.workflow_id(new)
-    eventually(lambda: harness.held(workflow_id), "the join to be held")
-    if moment == "while it is held":
+    eventually(lambda: harness.held(workflow_id), "the join to wait for approval")
+    if moment == "while awaiting approval":
         etcdctl.promote(cluster, cluster.id_of(new))
     else:
         promote = partial(etcdctl.promote, cluster, cluster.id_of(new))
-        just_before(harness, cluster, "promote_learner", workflow_id, promote)
+        before_mutation(harness, cluster, "promote_learner", workflow_id, promote)
     harness.resume(workflow_id)
-    end = join.wait()
-    assert (end.code, end.json["outcome"], end.json.get("verified")) == (0, "promoted", True), end
-    assert "OK" not in [c.code for c in cluster.sent("MemberPromote")]
-    assert not_by_us(end), end
+    result = join.wait()
+    assert (result.code, result.json["outcome"], result.json.get("verified")) == (0, "promoted", True), result
+    assert "OK" not in [request.code for request in cluster.sent("MemberPromote")]
+    assert warns_done_by_others(result), result
 
 
-def test_it_changes_the_members_before_the_first_start(harness, etcdctl):
-    """The handover is renewed: with the old list, etcd would refuse to start."""
+def test_member_env_is_updated_when_membership_changes(harness, etcdctl):
+    """etcd would refuse to start with the outdated ETCD_INITIAL_CLUSTER."""
     cluster = harness.cluster(fresh=True)
     cluster.policy = LOOSE
     join = cluster.join(cluster.new_member())
-    gone = follower(cluster)
-    assert gone.name in join.member_env()["ETCD_INITIAL_CLUSTER"]
-    etcdctl.remove(cluster, cluster.id_of(gone))
+    removed = follower(cluster)
+    assert removed.name in join.member_env()["ETCD_INITIAL_CLUSTER"]
+    etcdctl.remove(cluster, cluster.id_of(removed))
 
-    def renewed() -> str:
+    def updated_env() -> str:
         text = harness.run("env", cluster.name, join.new.name).stdout
-        return "" if gone.name in text else text
+        return "" if removed.name in text else text
 
-    text = eventually(renewed, "the handover without the removed member")
+    text = eventually(updated_env, "the member env without the removed member")
     join.new.start(dict(line.split("=", 1) for line in text.splitlines()))
-    end = join.wait()
-    assert (end.code, end.json["outcome"]) == (0, "promoted"), end
+    result = join.wait()
+    assert (result.code, result.json["outcome"]) == (0, "promoted"), result
 
 
-def test_it_removes_the_learner(harness, etcdctl):
-    """The join is over: it says who did not do that, adds nothing again, and can be run again."""
+def test_join_fails_when_etcdctl_removes_learner(harness, etcdctl):
+    """The join attributes the removal to another client, and does not add the learner again."""
     cluster = harness.cluster()
     before = cluster.roles()
     join = cluster.join(cluster.new_member())
     join.member_env()
     etcdctl.remove(cluster, cluster.id_of(join.new))
-    end = join.wait()
-    assert (end.code, end.json["outcome"]) == (1, "failed"), end
-    assert "not by this change" in end.json["reason"]
+    result = join.wait()
+    assert (result.code, result.json["outcome"]) == (1, "failed"), result
+    assert result.json["failure"] == Failure.REMOVED_BY_OTHERS
+    assert "by someone else" in result.json["reason"]
     assert before == cluster.roles()
     assert cluster.counts() == (1, 0, 0)
 
 
-# ---- a removal ----
+# ---- etcdctl acts on the same member during a removal ----
 
 
-def test_it_removes_the_member_while_the_removal_is_in_line(harness, etcdctl):
-    """Already removed, but not by this change."""
+def test_queued_removal_succeeds_when_etcdctl_removes_first(harness, etcdctl):
+    """The outcome is `already-removed`, and the removal is attributed to another client."""
     cluster = harness.cluster(fresh=True)
     cluster.policy = LOOSE
     holder = cluster.join(cluster.new_member())
@@ -246,41 +254,41 @@ def test_it_removes_the_member_while_the_removal_is_in_line(harness, etcdctl):
     target_id = cluster.id_of(target)
     removal = cluster.remove(target.name)
     workflow_id = change_id(cluster.name, "remove", target.name)
-    eventually(lambda: "its turn behind" in harness.waiting_for(workflow_id), "the removal to wait in line")
+    eventually(lambda: Code.QUEUED in harness.wait_codes(workflow_id), "the removal to be queued")
     etcdctl.remove(cluster, target_id)
     assert harness.run("cancel", cluster.name, holder.new.name).code == 0
-    end = removal.wait()
-    assert (end.code, end.json["outcome"], end.json["member_id"]) == (0, "already-removed", target_id), end
-    assert not_by_us(end), end
-    assert len(cluster.sent("MemberRemove")) == 1  # the cancelled join's own learner
+    result = removal.wait()
+    assert (result.code, result.json["outcome"], result.json["member_id"]) == (0, "already-removed", target_id), result
+    assert warns_done_by_others(result), result
+    assert len(cluster.sent("MemberRemove")) == 1  # the rollback of the cancelled join
     assert len(cluster.member_list()) == 2
 
 
-def test_it_removes_the_member_just_before_ours(harness, etcdctl):
-    """The next look shows the effect, and it is said whose it was not."""
+def test_removal_succeeds_when_etcdctl_wins_the_race(harness, etcdctl):
+    """The next status check shows the effect, and the removal is attributed to another client."""
     cluster = harness.cluster(fresh=True)
     cluster.policy = LOOSE
     target = follower(cluster)
     target_id = cluster.id_of(target)
     workflow_id = change_id(cluster.name, "remove", target.name)
-    just_before(harness, cluster, "remove_member", workflow_id, partial(etcdctl.remove, cluster, target_id))
-    end = cluster.remove(target.name).wait()
-    assert (end.code, end.json["member_id"]) == (0, target_id), end
-    assert "OK" not in [c.code for c in cluster.sent("MemberRemove")]
+    before_mutation(harness, cluster, "remove_member", workflow_id, partial(etcdctl.remove, cluster, target_id))
+    result = cluster.remove(target.name).wait()
+    assert (result.code, result.json["member_id"]) == (0, target_id), result
+    assert "OK" not in [request.code for request in cluster.sent("MemberRemove")]
     assert len(cluster.member_list()) == 2
-    assert not_by_us(end), end
+    assert warns_done_by_others(result), result
 
 
-def test_it_moves_the_leadership_to_the_member_that_goes(harness, etcdctl):
-    """While the first removal is refused on the way: leadership is moved away again before the next."""
+def test_removal_moves_leadership_if_old_member_becomes_leader(harness, etcdctl):
+    """etcdctl makes the old member the leader while the first MemberRemove fails. Leadership moves before the retry."""
     cluster = harness.cluster(fresh=True)
     cluster.policy = LOOSE
     target = follower(cluster)
     target_id = cluster.id_of(target)
     leader = cluster.relays[cluster.leader().name]
     leader.inject(Fault("MemberRemove", "refuse", on_request=lambda: etcdctl.move_leader(cluster, target)))
-    end = cluster.remove(target.name).wait(60)
-    assert (end.code, end.json["outcome"]) == (0, "removed"), end
+    result = cluster.remove(target.name).wait(60)
+    assert (result.code, result.json["outcome"]) == (0, "removed"), result
     assert target_id not in cluster.roles()
     assert len(cluster.sent("MoveLeader")) == 1
     assert len(cluster.sent("MemberRemove")) == 1

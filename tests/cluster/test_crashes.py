@@ -1,58 +1,59 @@
-"""Whatever dies in the middle of a join, the join ends, and nothing takes effect twice."""
+"""A join finishes, and no request takes effect twice, when the worker or an etcd member stops in the middle of it."""
 
 from __future__ import annotations
 
 import signal
 
+from memberflow.membership.codes import Code
 from support.checks.postconditions import Baseline
 from support.faults.crashes import leader_stopped_mid_request
 from support.harness.core import eventually
 from support.harness.relay import Fault
 
-# Seconds within which a change goes on after its worker was killed and started again, on a slow machine too.
-GOES_ON_WITHIN = 90
+# Seconds for a change to finish after its worker has been restarted, with a margin for slow machines.
+RECOVERY_TIMEOUT = 90
 
 
-def test_worker_stopped_in_order(harness):
-    """SIGTERM lets a promote under way end; the next worker goes on, and the promote is not sent again."""
+def test_graceful_worker_shutdown_does_not_repeat_promotion(harness):
+    """SIGTERM lets an in-flight MemberPromote finish. The next worker resumes the join without sending it again."""
     cluster = harness.cluster()
     before = Baseline(cluster)
 
-    def stop_in_background():
+    def send_sigterm():
         harness.worker.process.send(signal.SIGTERM)
 
-    cluster.inject(Fault("MemberPromote", "delay", seconds=2, on_request=stop_in_background))
+    cluster.inject(Fault("MemberPromote", "delay", seconds=2, on_request=send_sigterm))
     join = cluster.join(cluster.new_member())
     join.start_member()
     assert harness.worker.process.wait(40) == 0
     before.assert_joined(join.new)
     harness.worker.start()
-    end = join.wait(GOES_ON_WITHIN)
-    assert (end.code, end.json["outcome"]) == (0, "promoted"), end
+    result = join.wait(RECOVERY_TIMEOUT)
+    assert (result.code, result.json["outcome"]) == (0, "promoted"), result
     assert cluster.counts() == (1, 1, 0)
-    assert end.json["attempts"]["promote"] == 1
+    assert result.json["attempts"]["promote"] == 1
     before.assert_joined(join.new)
 
 
-def test_leader_stopped_while_it_answers_the_promote(harness):
-    """The call took effect. It is sent twice at most, and the member is a voter in the end."""
+def test_join_survives_leader_stopping_during_promotion(harness):
+    """The request took effect. It is sent at most twice, and the member ends up as a voter."""
     cluster = harness.cluster(fresh=True)
     before = Baseline(cluster)
     new = cluster.new_member()
     leader_stopped_mid_request("MemberPromote")(cluster, new)
     join = cluster.join(new)
     join.start_member()
-    end = join.wait(90)
-    assert (end.code, end.json["outcome"]) == (0, "promoted"), end
-    rows = {f"{r.ID:x}": "learner" if r.isLearner else "voter" for r in cluster.member_list(new)}
-    assert {**before.roles, end.json["member_id"]: "voter"} == rows
+    result = join.wait(90)
+    assert (result.code, result.json["outcome"]) == (0, "promoted"), result
+    roles = {f"{entry.ID:x}": "learner" if entry.isLearner else "voter" for entry in cluster.member_list(new)}
+    assert {**before.roles, result.json["member_id"]: "voter"} == roles
     assert not cluster.unused_faults()
     assert not cluster.sent("MemberRemove")
     assert 1 <= len(cluster.sent("MemberPromote")) <= 2
 
 
-def test_followers_frozen_while_the_promote_is_in_flight(harness):
-    """It may commit long after its deadline: a cancel does not remove the member before that is known."""
+def test_cancel_does_not_roll_back_in_doubt_promotion(harness):
+    """With the followers frozen, the promotion may commit long after its deadline, so the rollback must wait."""
     cluster = harness.cluster(fresh=True)
     before = Baseline(cluster)
     leader = cluster.leader()
@@ -67,28 +68,28 @@ def test_followers_frozen_while_the_promote_is_in_flight(harness):
     join = cluster.join(new)
     join.start_member()
     workflow_id = cluster.workflow_id(new)
-    eventually(lambda: "check_status" in harness.pending(workflow_id), "a look for its effect", 40)
+    eventually(lambda: "check_status" in harness.pending(workflow_id), "a status check after the promotion", 40)
     harness.cancel(workflow_id)
     for follower in followers:
         follower.thaw()
-    end = join.wait(90)
-    assert (end.code, end.json["outcome"]) == (0, "promoted"), end
+    result = join.wait(90)
+    assert (result.code, result.json["outcome"]) == (0, "promoted"), result
     adds, promotes, removes = cluster.counts()
     assert (adds, removes) == (1, 0)
     assert promotes <= 2
-    assert {**before.roles, end.json["member_id"]: "voter"} == cluster.roles()
+    assert {**before.roles, result.json["member_id"]: "voter"} == cluster.roles()
 
 
-def test_new_member_killed_as_the_promote_is_answered(harness):
-    """It is a voter, nobody can verify it, and that is what is said."""
+def test_promotion_is_unverified_when_new_member_dies(harness):
+    """The member is a voter but cannot confirm it, so the outcome carries a warning."""
     cluster = harness.cluster()
     before = Baseline(cluster)
     new = cluster.new_member()
     cluster.inject(Fault("MemberPromote", "pass", on_response=new.kill))
     join = cluster.join(new)
     join.start_member()
-    end = join.wait(60)
-    assert (end.code, end.json["outcome"], end.json.get("verified")) == (0, "promoted", False), end
-    assert "not verified" in " ".join(end.json["warnings"])
+    result = join.wait(60)
+    assert (result.code, result.json["outcome"], result.json.get("verified")) == (0, "promoted", False), result
+    assert Code.NOT_VERIFIED in result.json["warning_codes"], result
     assert cluster.counts() == (1, 1, 0)
     before.assert_joined(new)

@@ -1,4 +1,4 @@
-"""The older versions of etcd: the same changes, what the preflight says of their bugs, and one that is too old."""
+"""Older etcd versions: changes work, the preflight warns about known bugs, and 3.4 is refused."""
 
 from __future__ import annotations
 
@@ -10,8 +10,8 @@ from memberflow.etcd.stubs import rpc_pb2
 from support.harness import etcd_versions
 from support.harness.auth import PASSWORD, credentials, enable_auth
 from support.harness.core import eventually, follower
-from tools.versions import courses
-from tools.versions.courses import Mix
+from tools.versions import scenarios
+from tools.versions.scenarios import VersionMix
 
 
 @pytest.fixture(scope="module")
@@ -24,79 +24,80 @@ def etcd_3_5():
     return etcd_versions.etcd_3_5_1()
 
 
-def removed(cluster):
-    """The removals that etcd answered with OK."""
-    return [call.code for call in cluster.sent("MemberRemove")].count("OK")
+def accepted_removals(cluster):
+    """Return the number of MemberRemove requests that etcd accepted."""
+    return [request.code for request in cluster.sent("MemberRemove")].count("OK")
 
 
-def test_every_change_in_the_middle_of_an_upgrade(harness):
+def test_all_operations_work_on_mixed_version_cluster(harness):
     """
-    A join whose promote answer is lost, a replacement, a removal of the leader: one call of each takes effect.
+    Each mutation takes effect once, in a join with a lost response, a replacement and a removal of the leader.
 
-    `make versions` does the same on clusters of every version.
+    `make versions` runs the same changes against every supported version.
     """
-    mix = Mix(("3.5", "3.5", "3.6"), "3.6", "3.6")
-    cluster = courses.build(harness, mix)
-    courses.join(cluster, mix)
+    mix = VersionMix(("3.5", "3.5", "3.6"), "3.6", "3.6")
+    cluster = scenarios.build_cluster(harness, mix)
+    scenarios.join(cluster, mix)
     assert cluster.counts() == (1, 1, 0)
-    courses.replace(cluster, mix)
-    assert (cluster.counts()[1], removed(cluster)) == (2, 1)  # etcd may refuse others while links are younger than 5 s
-    courses.remove(cluster, mix)
-    assert (cluster.counts()[1], removed(cluster)) == (2, 2)
+    scenarios.replace(cluster, mix)
+    # etcd may reject additional removals while its peer connections are younger than 5s.
+    assert (cluster.counts()[1], accepted_removals(cluster)) == (2, 1)
+    scenarios.remove(cluster, mix)
+    assert (cluster.counts()[1], accepted_removals(cluster)) == (2, 2)
     assert list(cluster.roles().values()) == ["voter"] * 3
 
 
-def test_a_join_with_auth_on_etcd_3_5(harness, etcd_3_5, tmp_path):
-    """Its reads pass without a token (CVE-2026-33413), its changes do not: the worker authenticates by itself."""
+def test_join_authenticates_on_etcd_3_5(harness, etcd_3_5, tmp_path):
+    """etcd 3.5 serves reads without a token (CVE-2026-33413) but not mutations, so the worker must log in itself."""
     cluster = harness.cluster(binary=etcd_3_5)
     enable_auth(cluster)
     cluster.access = credentials(tmp_path, "root", PASSWORD)
     join = cluster.join(cluster.new_member())
     join.start_member()
-    end = join.wait()
-    assert (end.code, end.json["outcome"]) == (0, "promoted"), end
+    result = join.wait()
+    assert (result.code, result.json["outcome"]) == (0, "promoted"), result
     assert cluster.counts() == (1, 1, 0)
 
 
-def update(cluster, member_id, peer_url):
-    """Somebody writes its peer URL anew. From then on, every list calls a learner a voter (etcd#21694)."""
+def update_peer_url(cluster, member_id, peer_url):
+    """Update a learner's peer URL, after which every member lists it as a voter (etcd#21694)."""
     with closing(cluster.client(cluster.leader())) as client:
-        asked = rpc_pb2.MemberUpdateRequest(ID=int(member_id, 16), peerURLs=[peer_url])
-        client.clusterstub.MemberUpdate(asked, timeout=5)
+        request = rpc_pb2.MemberUpdateRequest(ID=int(member_id, 16), peerURLs=[peer_url])
+        client.clusterstub.MemberUpdate(request, timeout=5)
     assert cluster.roles()[member_id] == "voter"
 
 
-def test_a_learner_that_is_called_a_voter_before_its_start(harness, etcd_3_5):
-    """A cancelled join takes it back all the same. It would keep etcd from adding any other member."""
+def test_rollback_removes_unstarted_learner_listed_as_voter(harness, etcd_3_5):
+    """If it were left behind, the learner would prevent etcd from adding any other member."""
     cluster = harness.cluster(binary=etcd_3_5)
     before = cluster.roles()
     join = cluster.join(cluster.new_member())
     join.member_env()
-    update(cluster, cluster.id_of(join.new), "http://127.0.0.1:9")
+    update_peer_url(cluster, cluster.id_of(join.new), "http://127.0.0.1:9")
     harness.cancel(cluster.workflow_id(join.new))
-    end = join.wait()
-    assert (end.json["outcome"], cluster.roles()) == ("cancelled", before), end
+    result = join.wait()
+    assert (result.json["outcome"], cluster.roles()) == ("cancelled", before), result
 
 
-def test_a_learner_that_every_list_calls_a_voter(harness, etcd_3_5):
-    """The join takes it out again, and names the release that mends it."""
+def test_join_rolls_back_learner_listed_as_voter(harness, etcd_3_5):
+    """The hint names the etcd release that fixes the bug."""
     cluster = harness.cluster(binary=etcd_3_5)
     before = cluster.roles()
     join = cluster.join(cluster.new_member(), "--hold-before", "promote")
     join.start_member()
     workflow_id = cluster.workflow_id(join.new)
-    eventually(lambda: harness.held(workflow_id), "the join to be held")
-    update(cluster, cluster.id_of(join.new), join.new.peer_url)
-    assert "3 voters and a learner" in harness.run("status", cluster.name).stdout
+    eventually(lambda: harness.held(workflow_id), "the join to wait for approval")
+    update_peer_url(cluster, cluster.id_of(join.new), join.new.peer_url)
+    assert "3/3 voters healthy, 1 learner" in harness.run("status", cluster.name).stdout
     harness.resume(workflow_id)
-    end = join.wait()
-    assert (end.code, end.json["outcome"]) == (1, "rolled-back"), end
-    assert "3.5.31" in end.json["hint"]
+    result = join.wait()
+    assert (result.code, result.json["outcome"]) == (1, "rolled-back"), result
+    assert "3.5.31" in result.json["hint"]
     assert cluster.roles() == before
 
 
-def test_the_plan_tells_of_its_bugs(harness, etcd_3_5):
-    """They warn and do not refuse."""
+def test_dry_run_warns_about_known_etcd_bugs(harness, etcd_3_5):
+    """Known bugs cause a warning, not a refusal."""
     cluster = harness.cluster(binary=etcd_3_5)
     args = ("--peer-url", cluster.new_member().peer_url)
     plan = harness.run("join", cluster.name, "another", *args, "--dry-run", "--json").json
@@ -105,17 +106,17 @@ def test_the_plan_tells_of_its_bugs(harness, etcd_3_5):
     assert "etcd 3.5.1" in versions["reason"]
 
 
-def test_one_that_is_too_old(harness, etcd_3_4):
-    """It ignores `linearizable`, so no look at it could be trusted: each change is refused, and none proposed."""
+def test_etcd_3_4_is_refused(harness, etcd_3_4):
+    """etcd 3.4 ignores `linearizable`, so its status checks cannot be trusted. No mutation is sent."""
     cluster = harness.cluster(binary=etcd_3_4)
     new, voter = cluster.new_member(), follower(cluster)
     before = cluster.roles()
-    for end in (
+    for result in (
         cluster.join(new).wait(),
         cluster.remove(voter.name).wait(),
         cluster.replace(voter.name, new).wait(),
         harness.run("join", cluster.name, new.name, "--peer-url", new.peer_url, "--dry-run", "--json"),
     ):
-        assert end.code == 5, end
-        assert "3.5 is the oldest supported version" in end.stdout, end
+        assert result.code == 5, result
+        assert "3.5 or later is required" in result.stdout, result
     assert (before, cluster.changes()) == (cluster.roles(), [])

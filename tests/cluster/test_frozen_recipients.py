@@ -1,9 +1,9 @@
 """
-A member that freezes with a call in its socket buffer, and is thawed when the change has gone on without it.
+A member freezes with a request in its socket buffer, and is thawed after the change has stopped waiting for it.
 
-It reads the request then, and forwards it to the member that leads by now. The relay in front of it never says that the
-caller gave up, so the request is always executed. The late effect is never a surprise: it is part of the outcome.
-`make frozen RUNS=20` goes through the table twenty times, and prints how often the frozen call took effect.
+The member then reads the request and forwards it to the current leader. Its relay does not propagate the client's
+cancellation, so the request is always executed. The outcome must account for any late effect. `make frozen RUNS=20`
+runs every case 20 times, and prints how often the frozen request took effect.
 """
 
 from __future__ import annotations
@@ -26,132 +26,139 @@ from support.harness.core import LOOSE, Cluster, Command, CommandResult, Harness
 from support.harness.relay import Fault
 
 RUNS = int(os.environ.get("RUNS", "1"))
-# Seconds: the call's deadline, and the looks after it.
-GONE_ON = 16.0
-# Seconds for which a relay holds a call back at most.
-LONGEST_HOLD = 120.0
+# Seconds until a change has stopped waiting for a response: the request's deadline plus the status checks after it.
+RESPONSE_TIMEOUT = 16.0
+# The maximum number of seconds for which a relay holds back a request.
+MAX_HOLD_SECONDS = 120.0
 
 
 @dataclass(frozen=True)
-class Row:
-    """A call, and where its change ends."""
+class FrozenCase:
+    """A request whose recipient freezes, and the expected result of the change."""
 
     method: Literal["MemberAdd", "MemberPromote", "MemberRemove", "MoveLeader"]
     cancelled: bool
     outcome: str
-    #: What became of the members: nothing, a new voter, or one less.
+    #: The expected membership: unchanged, with a new voter, or with a voter removed.
     members: Literal["same", "joined", "gone"]
-    #: When the thawed member reads the request: as it finds it in its socket buffer, once it follows the new leader,
-    #: while it knows no leader, or when its links to the others are so old that it refuses nothing for them.
-    read: Literal["at once", "as a follower", "without a leader", "with old links"] = "at once"
+    #: When the thawed member reads the request: immediately, after it has found the new leader, while it has no
+    #: leader, or after its peer connections are old enough for etcd to accept membership changes.
+    read: Literal["immediately", "as a follower", "without a leader", "with stable peer connections"] = "immediately"
 
     def __str__(self) -> str:
-        when = "" if self.read == "at once" else f", read {self.read}"
-        return f"{self.method} {'cancelled' if self.cancelled else 'goes on'}{when}"
+        when = "" if self.read == "immediately" else f", read {self.read}"
+        return f"{self.method} {'cancelled' if self.cancelled else 'continues'}{when}"
 
 
-TABLE = [
-    Row("MemberAdd", False, "promoted", "joined"),
-    Row("MemberAdd", True, "cancelled", "same"),
-    Row("MemberPromote", False, "promoted", "joined"),
-    Row("MemberPromote", True, "promoted", "joined", "as a follower"),
-    # A thawed leader steps down, and knows no leader for up to a heartbeat. Then it refuses the call by `hasleader`.
-    Row("MemberPromote", True, "cancelled", "same", "without a leader"),
-    Row("MemberRemove", False, "removed", "gone"),
-    # A thawed member may refuse the removal: it knows no leader, or its links are too young.
-    Row("MemberRemove", True, "removed or cancelled", "gone"),
-    Row("MoveLeader", False, "removed", "gone"),
-    Row("MoveLeader", True, "cancelled", "same"),
+CASES = [
+    FrozenCase("MemberAdd", False, "promoted", "joined"),
+    FrozenCase("MemberAdd", True, "cancelled", "same"),
+    FrozenCase("MemberPromote", False, "promoted", "joined"),
+    FrozenCase("MemberPromote", True, "promoted", "joined", "as a follower"),
+    # A thawed leader steps down and has no leader for up to a heartbeat, so `hasleader` makes it reject the request.
+    FrozenCase("MemberPromote", True, "cancelled", "same", "without a leader"),
+    FrozenCase("MemberRemove", False, "removed", "gone"),
+    # A thawed member may reject the removal, because it has no leader or its peer connections are too young.
+    FrozenCase("MemberRemove", True, "removed or cancelled", "gone"),
+    FrozenCase("MoveLeader", False, "removed", "gone"),
+    FrozenCase("MoveLeader", True, "cancelled", "same"),
 ]
 
 
 @dataclass
-class Running:
-    """A change on its way: its command, its workflow, the member that it is about."""
+class RunningChange:
+    """A running change: its command, its workflow ID and the member that it adds or removes."""
 
     command: Command
     workflow_id: str
     member: LocalMember
-    go_on: Callable[[], object] = lambda: None
+    start_member: Callable[[], object] = lambda: None
 
 
-def start(row: Row, cluster: Cluster, subject: LocalMember) -> Running:
-    """Starts the change; `go_on` starts its new member, where there is one."""
-    if row.method in ("MemberAdd", "MemberPromote"):
+def start_change(case: FrozenCase, cluster: Cluster, subject: LocalMember) -> RunningChange:
+    """Start the change. The result's `start_member` starts the new member, if that is still needed."""
+    if case.method in ("MemberAdd", "MemberPromote"):
         join = cluster.join(subject)
-        if row.method == "MemberPromote":
+        if case.method == "MemberPromote":
             join.start_member()
-        goes_on = row.method == "MemberAdd" and not row.cancelled
-        return Running(
-            join.command, cluster.workflow_id(subject), subject, join.start_member if goes_on else lambda: None
+        needs_start = case.method == "MemberAdd" and not case.cancelled
+        return RunningChange(
+            join.command, cluster.workflow_id(subject), subject, join.start_member if needs_start else lambda: None
         )
-    return Running(cluster.remove(subject.name), change_id(cluster.name, "remove", subject.name), subject)
+    return RunningChange(cluster.remove(subject.name), change_id(cluster.name, "remove", subject.name), subject)
 
 
-def subject_of(row: Row, cluster: Cluster) -> LocalMember:
-    if row.method == "MoveLeader":
+def subject_of(case: FrozenCase, cluster: Cluster) -> LocalMember:
+    if case.method == "MoveLeader":
         return cluster.leader()
-    return follower(cluster) if row.method == "MemberRemove" else cluster.new_member()
+    return follower(cluster) if case.method == "MemberRemove" else cluster.new_member()
 
 
-def workflow_of(row: Row, cluster: Cluster, subject: LocalMember) -> str:
-    operation: Literal["join", "remove"] = "join" if row.method in ("MemberAdd", "MemberPromote") else "remove"
+def workflow_id_of(case: FrozenCase, cluster: Cluster, subject: LocalMember) -> str:
+    operation: Literal["join", "remove"] = "join" if case.method in ("MemberAdd", "MemberPromote") else "remove"
     return change_id(cluster.name, operation, subject.name)
 
 
 @dataclass
-class Receiver:
-    """The member that was sent the call."""
+class Recipient:
+    """The member that the request was sent to."""
 
     member: LocalMember
-    #: It is frozen, and the call has come to it.
+    #: Set once the member is frozen and the request has arrived.
     frozen: Event = field(default_factory=Event)
-    #: It may read the call: until then its relay holds the call back, where the row says so.
-    reads: Event = field(default_factory=Event)
+    #: Set to release the request, in the cases where the relay holds it back.
+    released: Event = field(default_factory=Event)
 
 
-def freeze_with(row: Row, cluster: Cluster, workflow_id: str) -> Receiver:
-    """Freezes the leader as the call comes, and cancels the change, if the row says so."""
-    receiver = Receiver(cluster.leader())
+def freeze_on_request(case: FrozenCase, cluster: Cluster, workflow_id: str) -> Recipient:
+    """Freeze the leader when the request arrives, and cancel the change if the case requires it."""
+    recipient = Recipient(cluster.leader())
 
     def freeze() -> None:
-        receiver.member.freeze()
-        if row.cancelled:
+        recipient.member.freeze()
+        if case.cancelled:
             cluster.harness.cancel(workflow_id)
-        receiver.frozen.set()
-        if row.read != "at once":
-            receiver.reads.wait(LONGEST_HOLD)
+        recipient.frozen.set()
+        if case.read != "immediately":
+            recipient.released.wait(MAX_HOLD_SECONDS)
 
-    fault = Fault(row.method, "forget", on_request=once(freeze))
-    cluster.relays[receiver.member.name].inject(fault)
+    fault = Fault(case.method, "forget", on_request=once(freeze))
+    cluster.relays[recipient.member.name].inject(fault)
     cluster.injected.append([fault])
-    return receiver
+    return recipient
 
 
-def thaw(row: Row, cluster: Cluster, receiver: Receiver) -> None:
-    """Lets the receiver go on, and read the call at the row's moment."""
-    member, others = receiver.member, [m for m in cluster.members if m is not receiver.member and m.process]
-    if row.read == "at once":
+def thaw(case: FrozenCase, cluster: Cluster, recipient: Recipient) -> None:
+    """Thaw the recipient, and let it read the request at the moment that the case specifies."""
+    member, others = recipient.member, [m for m in cluster.members if m is not recipient.member and m.process]
+    if case.read == "immediately":
         member.thaw()
         return
-    own = cluster.id_of(member)
-    if row.read == "without a leader":
+    member_id = cluster.id_of(member)
+    if case.read == "without a leader":
         for other in others:
             other.freeze()
     member.thaw()
-    wanted = {True: "no leader", False: "another leader"}[row.read == "without a leader"]
-    eventually(lambda: leader_of(cluster, member, own) == wanted, f"the receiver to know {wanted}", pause=0.01)
-    if row.read == "with old links":
+    expected = {True: "no leader", False: "another leader"}[case.read == "without a leader"]
+    eventually(
+        lambda: reported_leader(cluster, member, member_id) == expected,
+        f"the recipient to report {expected}",
+        pause=0.01,
+    )
+    if case.read == "with stable peer connections":
         cluster.connected_at = time.monotonic()
         cluster.harness.wait_until_stable(cluster)
-    receiver.reads.set()
-    eventually(lambda: [c.code for c in cluster.sent(row.method)][-1:] not in ([], [""]), "the answer to the call")
+    recipient.released.set()
+    eventually(
+        lambda: [request.code for request in cluster.sent(case.method)][-1:] not in ([], [""]),
+        "the response to the request",
+    )
     for other in others:
         other.thaw()
 
 
-def leader_of(cluster: Cluster, member: LocalMember, own: str) -> str:
-    """The leader that a member knows."""
+def reported_leader(cluster: Cluster, member: LocalMember, member_id: str) -> str:
+    """Return whom the member reports as the leader: "no leader", "itself" or "another leader"."""
     client = cluster.client(member)
     try:
         leader = client.maintenancestub.Status(rpc_pb2.StatusRequest(), timeout=2).leader
@@ -159,92 +166,97 @@ def leader_of(cluster: Cluster, member: LocalMember, own: str) -> str:
         client.close()
     if not leader:
         return "no leader"
-    return "itself" if f"{leader:x}" == own else "another leader"
+    return "itself" if f"{leader:x}" == member_id else "another leader"
 
 
-def has_gone_on(harness: Harness, row: Row, change: Running, since: float) -> bool:
-    """Its call has ended without an answer. A change that is cancelled waits for the member then, or has ended."""
-    if not change.command.is_running() or "is silent" in harness.heartbeat(change.workflow_id):
+def has_stopped_waiting(harness: Harness, case: FrozenCase, change: RunningChange, since: float) -> bool:
+    """
+    Return whether the request has timed out. A cancelled change has then finished or is waiting for the recipient.
+    """
+    if not change.command.is_running() or "no response from" in harness.heartbeat(change.workflow_id):
         return True
-    return not row.cancelled and time.monotonic() >= since + GONE_ON
+    return not case.cancelled and time.monotonic() >= since + RESPONSE_TIMEOUT
 
 
-def after_a_frozen_call(harness: Harness, row: Row) -> tuple[Cluster, Baseline, CommandResult]:
-    """The change, once its receiver was thawed and it has ended."""
+def run_with_frozen_recipient(harness: Harness, case: FrozenCase) -> tuple[Cluster, Baseline, CommandResult]:
+    """Run a change, thaw its recipient after the request has timed out, and wait for the result."""
     cluster = harness.cluster()
-    cluster.policy = LOOSE if row.method in ("MemberRemove", "MoveLeader") else {}
-    before, subject = Baseline(cluster), subject_of(row, cluster)
-    receiver = freeze_with(row, cluster, workflow_of(row, cluster, subject))
-    change = start(row, cluster, subject)
-    eventually(receiver.frozen.is_set, f"{row.method} to come", 60)
-    eventually(partial(has_gone_on, harness, row, change, time.monotonic()), "the change to go on", 60)
-    thaw(row, cluster, receiver)
-    thawed = time.monotonic()
-    change.go_on()
-    end = change.command.wait(120)
-    # A late effect comes within a tenth of a second: one that comes after the end would be here by then.
-    eventually(lambda: time.monotonic() >= thawed + 2, "what comes late")
-    return cluster, before, end
+    cluster.policy = LOOSE if case.method in ("MemberRemove", "MoveLeader") else {}
+    before, subject = Baseline(cluster), subject_of(case, cluster)
+    recipient = freeze_on_request(case, cluster, workflow_id_of(case, cluster, subject))
+    change = start_change(case, cluster, subject)
+    eventually(recipient.frozen.is_set, f"{case.method} to arrive", 60)
+    eventually(partial(has_stopped_waiting, harness, case, change, time.monotonic()), "the request to time out", 60)
+    thaw(case, cluster, recipient)
+    thawed_at = time.monotonic()
+    change.start_member()
+    result = change.command.wait(120)
+    # A late effect appears within 0.1s of the thaw, so 2s is enough to see one even if the change finished first.
+    eventually(lambda: time.monotonic() >= thawed_at + 2, "any late effect")
+    return cluster, before, result
 
 
 @pytest.mark.parametrize("run", range(RUNS))
-@pytest.mark.parametrize("row", TABLE if RUNS > 1 else TABLE[3:4], ids=str)
-def test_a_receiver_that_freezes(harness, row, run, record_property):
-    """The outcome is true, and stays true after the receiver was thawed."""
-    record_property("row", str(row))
-    cluster, before, end = after_a_frozen_call(harness, row)
-    record_property("frozen call", cluster.sent(row.method)[0].code)
-    outcome = end.json["outcome"]
-    done, *undone = row.outcome.split(" or ")
-    accepted = cluster.sent(row.method)[0].code == "OK"
-    assert outcome == (done if accepted or not undone else undone[0]), (end, cluster.sent(row.method))
-    assert end.code == (1 if outcome == "cancelled" else 0), end
+@pytest.mark.parametrize("case", CASES if RUNS > 1 else CASES[3:4], ids=str)
+def test_outcome_accounts_for_request_to_frozen_recipient(harness, case, run, record_property):
+    """The outcome matches the membership, even after the recipient has been thawed."""
+    record_property("scenario", str(case))
+    cluster, before, result = run_with_frozen_recipient(harness, case)
+    record_property("response", cluster.sent(case.method)[0].code)
+    outcome = result.json["outcome"]
+    if_accepted, *if_rejected = case.outcome.split(" or ")
+    accepted = cluster.sent(case.method)[0].code == "OK"
+    assert outcome == (if_accepted if accepted or not if_rejected else if_rejected[0]), (
+        result,
+        cluster.sent(case.method),
+    )
+    assert result.code == (1 if outcome == "cancelled" else 0), result
     assert not cluster.unused_faults()
-    assert not end.json.get("in_doubt"), end
+    assert not result.json.get("in_doubt"), result
     after = eventually(lambda: cluster.roles() and cluster.leader() and cluster.roles(), "the members")
-    member_id = end.json.get("member_id", "")
-    if outcome == "cancelled" or row.members == "same":
+    member_id = result.json.get("member_id", "")
+    if outcome == "cancelled" or case.members == "same":
         assert after == before.roles
-    elif row.members == "joined":
+    elif case.members == "joined":
         assert after == {**before.roles, member_id: "voter"}
     else:
         assert after == {i: role for i, role in before.roles.items() if i != member_id}
 
 
-def ended_before_the_thaw(harness: Harness, row: Row) -> tuple[Cluster, Receiver, LocalMember]:
-    """A change that is cancelled and ends while its receiver is frozen. Returns the receiver and its own member."""
+def cancel_while_frozen(harness: Harness, case: FrozenCase) -> tuple[Cluster, Recipient, LocalMember]:
+    """Cancel a change and let it fail while its recipient is frozen. Return the cluster, recipient and subject."""
     cluster = harness.cluster()
     cluster.policy = LOOSE
-    subject = subject_of(row, cluster)
-    receiver = freeze_with(row, cluster, workflow_of(row, cluster, subject))
-    end = start(row, cluster, subject).command.wait()
-    assert (end.code, end.json["outcome"]) == (1, "failed"), end
-    assert [receiver.member.name in told for told in end.json["in_doubt"]] == [True], end
-    return cluster, receiver, subject
+    subject = subject_of(case, cluster)
+    recipient = freeze_on_request(case, cluster, workflow_id_of(case, cluster, subject))
+    result = start_change(case, cluster, subject).command.wait()
+    assert (result.code, result.json["outcome"]) == (1, "failed"), result
+    assert [recipient.member.name in description for description in result.json["in_doubt"]] == [True], result
+    return cluster, recipient, subject
 
 
 @pytest.fixture
-def impatient(harness):
-    """The laboratory, with a worker that waits a second where the usual one waits for ten minutes."""
-    usual = harness.worker
-    usual.stop()
+def short_abort_timeout(harness):
+    """Yield the harness with a worker that waits one second for in-doubt requests, instead of ten minutes."""
+    default_worker = harness.worker
+    default_worker.stop()
     harness.abort_timeout = 1.0
     harness.worker = harness.start_extra_worker()
     yield harness
     harness.worker.stop()
-    harness.worker, harness.abort_timeout = usual, None
-    usual.start()
+    harness.worker, harness.abort_timeout = default_worker, None
+    default_worker.start()
 
 
-def test_a_learner_that_comes_after_the_end(impatient):
-    """The end has named the call. The same join goes on with the learner."""
-    row = Row("MemberAdd", True, "failed", "same", "with old links")
-    cluster, receiver, left = ended_before_the_thaw(impatient, row)
+def test_rerun_adopts_learner_added_after_join_failed(short_abort_timeout):
+    """The failed join reports the in-doubt request, and running it again continues with the late learner."""
+    case = FrozenCase("MemberAdd", True, "failed", "same", "with stable peer connections")
+    cluster, recipient, new = cancel_while_frozen(short_abort_timeout, case)
     before = cluster.roles()
-    thaw(row, cluster, receiver)
-    late = eventually(lambda: set(cluster.roles()) - set(before), "the late learner").pop()
-    again = cluster.join(left)
-    again.start_member()
-    end = again.wait()
-    assert (end.code, end.json["outcome"]) == (0, "promoted"), end
-    assert cluster.roles() == {**before, late: "voter"}
+    thaw(case, cluster, recipient)
+    learner_id = eventually(lambda: set(cluster.roles()) - set(before), "the late learner").pop()
+    rerun = cluster.join(new)
+    rerun.start_member()
+    result = rerun.wait()
+    assert (result.code, result.json["outcome"]) == (0, "promoted"), result
+    assert cluster.roles() == {**before, learner_id: "voter"}

@@ -1,4 +1,4 @@
-"""A broken table in the clusters file: no other cluster minds it, and a running change of its own waits."""
+"""An invalid table in the clusters file does not affect other clusters, and never fails a running change."""
 
 from __future__ import annotations
 
@@ -9,8 +9,8 @@ from support.harness.core import Cluster, Harness, eventually
 
 
 @contextmanager
-def broken(cluster: Cluster):
-    """The table of the cluster has a key that does not exist."""
+def invalid_config(cluster: Cluster):
+    """Add an unknown key to the cluster's table for the duration of the block."""
     cluster.access["oops"] = "1"
     cluster.harness.write_clusters_file()
     try:
@@ -20,55 +20,55 @@ def broken(cluster: Cluster):
         cluster.harness.write_clusters_file()
 
 
-def start_anew(harness: Harness) -> None:
-    """A worker without a memory of good tables."""
+def restart_worker(harness: Harness) -> None:
+    """Restart the worker, so that it forgets the last valid configuration."""
     harness.worker.stop()
     harness.worker.start()
 
 
-def test_a_table_that_is_broken_meanwhile(harness):
-    """`doctor` says what is wrong, and the running join goes on with the last good state."""
+def test_running_join_uses_last_valid_config(harness):
+    """`doctor` reports the error, and the join continues with the last valid configuration."""
     cluster = harness.cluster()
     before = Baseline(cluster)
     join = cluster.join(cluster.new_member())
     join.member_env()
-    with broken(cluster):
-        eventually(lambda: "oops: unknown key" in harness.run("doctor").stdout, "doctor to say so")
+    with invalid_config(cluster):
+        eventually(lambda: "oops: unknown key" in harness.run("doctor").stdout, "doctor to report the error")
         join.start_member()
-        end = join.wait()
-    assert (end.code, end.json["outcome"]) == (0, "promoted"), end
+        result = join.wait()
+    assert (result.code, result.json["outcome"]) == (0, "promoted"), result
     before.assert_joined(join.new)
 
 
-def test_a_worker_that_starts_beside_another_broken_table(harness):
-    """The running join of a good table goes on, and so does the next change."""
+def test_restarted_worker_ignores_invalid_config_of_another_cluster(harness):
+    """Both the running join and the next change succeed for the cluster whose table is valid."""
     cluster, other = harness.cluster(), harness.cluster()
     before = Baseline(cluster)
     join = cluster.join(cluster.new_member())
     join.member_env()
-    with broken(other):
-        start_anew(harness)
+    with invalid_config(other):
+        restart_worker(harness)
         join.start_member()
-        end = join.wait()
-        assert (end.code, end.json["outcome"]) == (0, "promoted"), end
+        result = join.wait()
+        assert (result.code, result.json["outcome"]) == (0, "promoted"), result
         before.assert_joined(join.new)
         assert cluster.remove(join.new.name).wait().json["outcome"] == "removed"
         assert "oops: unknown key" in harness.run("doctor").stdout
 
 
-def test_a_worker_that_starts_with_the_own_table_broken(harness):
-    """Nothing of its last good state is known any more, so the running join waits for the correction."""
-    cluster, _good = harness.cluster(), harness.cluster()  # a worker without any good table does not start
+def test_join_waits_for_valid_config_after_worker_restart(harness):
+    """The restarted worker has no last valid configuration, so the join waits until the table is fixed."""
+    cluster, _valid = harness.cluster(), harness.cluster()  # a worker needs at least one valid table to start
     before = Baseline(cluster)
     join = cluster.join(cluster.new_member())
     join.member_env()
     workflow_id = cluster.workflow_id(join.new)
-    with broken(cluster):
-        start_anew(harness)
+    with invalid_config(cluster):
+        restart_worker(harness)
         join.start_member()
-        eventually(lambda: "oops: unknown key" in join.command.stderr_so_far(), "the join to say so")
+        eventually(lambda: "oops: unknown key" in join.command.stderr_so_far(), "the join to report the error")
         assert harness.status(workflow_id) == "WORKFLOW_EXECUTION_STATUS_RUNNING"
-    end = join.wait()
-    assert (end.code, end.json["outcome"]) == (0, "promoted"), end
+    result = join.wait()
+    assert (result.code, result.json["outcome"]) == (0, "promoted"), result
     assert cluster.counts() == (1, 1, 0)
     before.assert_joined(join.new)

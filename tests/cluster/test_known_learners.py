@@ -1,12 +1,12 @@
-"""A learner that lasts: the policy knows it, and joins go past it."""
+"""Permanent learners that the policy lists in `known_learners` do not block joins."""
 
 from __future__ import annotations
 
 from memberflow.etcd.stubs import rpc_pb2
 
 
-def test_a_join_beside_a_standby(harness):
-    """Under etcd's --max-learners 2. It stays a learner, and nothing waits for it or warns of it."""
+def test_join_ignores_known_learner(harness):
+    """With --max-learners=2, the standby remains a learner and causes neither a wait nor a warning."""
     cluster = harness.cluster(flags=("--max-learners=2",))
     cluster.single_use = True
     client = cluster.client(cluster.leader())
@@ -16,6 +16,6 @@ def test_a_join_beside_a_standby(harness):
     cluster.policy = {"known_learners": [standby]}
     join = cluster.join(cluster.new_member(flags=("--max-learners=2",)))
     join.start_member()
-    end = join.wait()
-    assert (end.code, end.json["outcome"], end.json["warnings"]) == (0, "promoted", []), end
+    result = join.wait()
+    assert (result.code, result.json["outcome"], result.json["warnings"]) == (0, "promoted", []), result
     assert cluster.roles()[standby] == "learner"

@@ -1,92 +1,111 @@
-"""LockActivities: whatever happens to a holder, or to the turns themselves, no two changes overlap and every one ends."""
+"""Changes never overlap and always finish, even if the lock holder or the cluster lock is reset or terminated."""
 
 from __future__ import annotations
 
+from memberflow.membership.codes import Code
 from support.checks.postconditions import Baseline, no_overlap
 from support.harness.core import eventually
 
 
-def waits_behind(harness, workflow_id):
-    return "its turn behind" in harness.waiting_for(workflow_id)
+def is_queued(harness, workflow_id):
+    """Return whether the change is queued behind another change."""
+    return Code.QUEUED in harness.wait_codes(workflow_id) and "queued behind" in harness.waiting_for(workflow_id)
 
 
-def finish(joins):
-    """Starts every member when its handover comes, and returns how the joins ended."""
-    waiting = [join for join in joins if join.new.process is None]
-    while waiting:
-        ready = eventually(lambda: next((j for j in waiting if j.env_file.exists()), None), "the next handover", 150)
-        waiting.remove(ready)
+def finish_joins(joins):
+    """Start each new member when its member env is written, and return the results of the joins."""
+    unstarted = [join for join in joins if join.new.process is None]
+    while unstarted:
+        ready = eventually(
+            lambda: next((j for j in unstarted if j.env_file.exists()), None), "the next member env", 150
+        )
+        unstarted.remove(ready)
         ready.start_member()
         ready.wait_for_exit(150)
     return [join.wait(150) for join in joins]
 
 
-def applied(cluster):
-    """What etcd applied, in order: the method, and the member by ID. Refused adds are left out, of young links."""
-    return [(call.method, call.member_id) for call in cluster.changes() if call.code == "OK"]
+def applied_requests(cluster):
+    """
+    Return the (method, member ID) of each request that etcd accepted, in order.
+
+    This omits adds that etcd rejected because its peer connections were too young.
+    """
+    return [(request.method, request.member_id) for request in cluster.changes() if request.code == "OK"]
 
 
-def one_by_one(cluster, *joins):
-    """What that must be for these joins, in this order."""
+def serial_requests(cluster, *joins):
+    """Return what `applied_requests` must be if the joins ran one at a time, in the given order."""
     ids = [cluster.id_of(join.new) for join in joins]
     return [(method, member_id) for member_id in ids for method in ("MemberAdd", "MemberPromote")]
 
 
-def test_holder_reset_from_outside(harness):
-    """A reset is the same change: it keeps its turn, and what it did before is found done."""
+def test_reset_holder_keeps_the_lock(harness):
+    """A reset workflow is the same change: it keeps the lock, and does not repeat completed steps."""
     cluster = harness.cluster()
     before = Baseline(cluster)
     join = cluster.join(cluster.new_member())
     join.member_env()
     other = cluster.join(cluster.new_member())
     workflow_id = cluster.workflow_id(join.new)
-    eventually(lambda: waits_behind(harness, cluster.workflow_id(other.new)), "the other to wait")
+    eventually(lambda: is_queued(harness, cluster.workflow_id(other.new)), "the second join to be queued")
     harness.reset(workflow_id)
     join.start_member()
-    ends = finish([join, other])
-    assert [end.code for end in ends] == [0, 0], ends
-    assert applied(cluster) == one_by_one(cluster, join, other)
+    results = finish_joins([join, other])
+    assert [result.code for result in results] == [0, 0], results
+    assert applied_requests(cluster) == serial_requests(cluster, join, other)
     before.assert_joined(join.new, other.new)
     assert no_overlap(cluster.changes())
 
 
-def test_the_learner_of_a_terminated_join(harness):
-    """Another join names the two commands for it, and goes on once it is gone. The rest of its turn is over by then."""
+def test_learner_of_terminated_join_blocks_next_join_until_removed(harness):
+    """After the lock's grace period, the next join suggests how to remove the learner or finish its join."""
     cluster = harness.cluster()
     before = Baseline(cluster)
-    left = cluster.new_member()
-    first = cluster.join(left)
+    orphan = cluster.new_member()
+    first = cluster.join(orphan)
     first.member_env()
-    learner = cluster.id_of(left)
-    harness.terminate(cluster.workflow_id(left))
+    learner = cluster.id_of(orphan)
+    harness.terminate(cluster.workflow_id(orphan))
     first.wait()
     other = cluster.join(cluster.new_member())
-    told = eventually(
-        lambda: (w := harness.waiting_for(cluster.workflow_id(other.new))) and learner in w and w, "its reason", 60
-    )
-    assert f"`memberflow remove {cluster.name} {learner}` takes it out" in told
-    assert "goes on with it" in told
+    workflow_id = cluster.workflow_id(other.new)
+
+    def message_about_learner():
+        message = harness.waiting_for(workflow_id)
+        return message if learner in message else None
+
+    message = eventually(message_about_learner, "the join to wait for the learner", 60)
+    assert f"remove it with `memberflow remove {cluster.name} {learner}`" in message
+    assert f"finish its join with `memberflow join {cluster.name} NAME --peer-url {orphan.peer_url}`" in message
     assert harness.run("remove", cluster.name, learner).code == 0
-    [end] = finish([other])
-    assert (end.code, end.json["outcome"]) == (0, "promoted"), end
-    assert applied(cluster) == [("MemberAdd", learner), ("MemberRemove", learner), *one_by_one(cluster, other)]
+    [result] = finish_joins([other])
+    assert (result.code, result.json["outcome"]) == (0, "promoted"), result
+    assert applied_requests(cluster) == [
+        ("MemberAdd", learner),
+        ("MemberRemove", learner),
+        *serial_requests(cluster, other),
+    ]
     before.assert_joined(other.new)
 
 
-def test_a_turn_terminated_while_one_holds_and_two_wait(harness):
-    """Nobody knows any more who held; the claims tell, after a rest in which late acts end."""
+def test_changes_stay_serialized_after_lock_is_terminated(harness):
+    """The changes claim the lock again, after a grace period in which in-flight mutations finish."""
     cluster = harness.cluster()
     before = Baseline(cluster)
     joins = [cluster.join(cluster.new_member())]
     joins[0].member_env()
     for _ in range(2):
         joins.append(cluster.join(cluster.new_member()))
-        eventually(lambda: waits_behind(harness, cluster.workflow_id(joins[-1].new)), "the next to wait")
+        eventually(lambda: is_queued(harness, cluster.workflow_id(joins[-1].new)), "the next join to be queued")
     harness.terminate(cluster.lock_id)
     joins[0].start_member()
-    ends = finish(joins)
-    assert [end.code for end in ends] == [0, 0, 0], ends
-    # The two that waited claim anew at the same moment: which of them comes first is theirs to say.
-    assert applied(cluster) in (one_by_one(cluster, *joins), one_by_one(cluster, joins[0], joins[2], joins[1]))
+    results = finish_joins(joins)
+    assert [result.code for result in results] == [0, 0, 0], results
+    # The two queued joins claim the lock again at the same time, so they may run in either order.
+    assert applied_requests(cluster) in (
+        serial_requests(cluster, *joins),
+        serial_requests(cluster, joins[0], joins[2], joins[1]),
+    )
     before.assert_joined(*(join.new for join in joins))
     assert no_overlap(cluster.changes())

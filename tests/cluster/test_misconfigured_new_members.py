@@ -1,91 +1,96 @@
-"""A newcomer whose settings endanger the cluster gets no vote until they are mended."""
+"""A new member whose settings would endanger the cluster is not promoted until they are fixed."""
 
 from __future__ import annotations
 
 import pytest
 
+from memberflow.membership.codes import Code
 from support.harness.core import Cluster, Join, eventually
 from support.harness.etcd_versions import latest_binary
-from tools.versions import courses
-from tools.versions.courses import Mix
+from tools.versions import scenarios
+from tools.versions.scenarios import VersionMix
 
-# Less than etcd's default of 2 GB, which the voters have.
-SMALL = ("--quota-backend-bytes=33554432",)
+# Lower than the voters' quota, which is etcd's default of 2 GB.
+SMALL_QUOTA = ("--quota-backend-bytes=33554432",)
 
 
-def waiting_for(join: Join, told: str) -> None:
-    """Waits until the join tells this reason."""
+def assert_promotion_blocked(join: Join, code: Code, message: str) -> None:
+    """Wait until the join reports this reason code and message, and assert that it has not promoted the learner."""
     workflow_id = join.cluster.workflow_id(join.new)
-    eventually(lambda: told in join.cluster.harness.waiting_for(workflow_id), "the reason of the wait", 60)
+    join.cluster.harness.wait_for_code(workflow_id, code)
+    eventually(lambda: message in join.cluster.harness.waiting_for(workflow_id), "the wait message", 60)
     assert not join.cluster.sent("MemberPromote")
 
 
-def mended(join: Join) -> None:
-    """Its member starts again with other settings, and the join goes on by itself."""
+def restart_with_default_flags(join: Join) -> None:
+    """Restart the new member without its extra flags, and assert that the join then finishes."""
     join.new.stop()
     join.new.flags = ()
     join.cluster.revive(join.new)
-    end = join.wait()
-    assert (end.code, end.json["outcome"]) == (0, "promoted"), end
+    result = join.wait()
+    assert (result.code, result.json["outcome"]) == (0, "promoted"), result
 
 
-def test_a_newcomer_with_a_smaller_quota(harness):
-    """The wait names the cause and the cure."""
-    # Young: etcd sends no snapshot, after which the learner would be silent and show no quota.
+def test_lower_quota_blocks_promotion(harness):
+    """The wait message gives both the cause and the remedy."""
+    # A fresh cluster sends no snapshot. After a snapshot, the learner would be unresponsive and not report its quota.
     cluster = harness.cluster(fresh=True)
-    join = cluster.join(cluster.new_member(flags=SMALL))
+    join = cluster.join(cluster.new_member(flags=SMALL_QUOTA))
     join.start_member()
-    waiting_for(join, "its quota is 34 MB, and the others' is 2147 MB")
-    waiting_for(join, "restart it with the --quota-backend-bytes of the others")
-    mended(join)
+    assert_promotion_blocked(join, Code.QUOTA_TOO_LOW, "quota is 34 MB while the other members have 2147 MB")
+    assert_promotion_blocked(
+        join, Code.QUOTA_TOO_LOW, "restart it with the same --quota-backend-bytes as the other members"
+    )
+    restart_with_default_flags(join)
 
 
 @pytest.mark.parametrize("version", ["3.5", "3.7"])
-def test_a_newcomer_whose_quota_is_smaller_than_the_database(harness, version):
-    """It makes the cluster read-only, also as a learner. So its join takes it back, and the alarm that it raised."""
+def test_quota_below_database_size_rolls_back(harness, version):
+    """Even as a learner, such a member makes the cluster read-only. The rollback also disarms its alarm."""
     binary = latest_binary(version)
     cluster = harness.cluster(fresh=True, binary=binary)
-    # Values of 1 MB: after more than a hundred entries etcd sends a snapshot, and the learner is silent.
+    # Use 1 MB values: after more than 100 entries, etcd sends a snapshot, and the learner is unresponsive.
     cluster.fill(40, size=1_000_000)
     before = cluster.roles()
-    join = cluster.join(cluster.new_member(flags=SMALL, binary=binary))
+    join = cluster.join(cluster.new_member(flags=SMALL_QUOTA, binary=binary))
     join.start_member()
-    end = join.wait()
-    assert (end.code, end.json["outcome"]) == (1, "rolled-back"), end
-    assert "read-only" in end.json["reason"], end
+    result = join.wait()
+    assert (result.code, result.json["outcome"]) == (1, "rolled-back"), result
+    assert "read-only" in result.json["reason"], result
     assert cluster.roles() == before
     assert cluster.accepts_writes()
 
 
-def test_a_newcomer_that_is_older_than_every_voter(harness):
-    """The last old voter is upgraded while the join waits for its member, which still runs the old version."""
-    mix = Mix(("3.6", "3.7", "3.7"), "3.6", "3.7")
-    cluster = courses.build(harness, mix)
+def test_older_etcd_version_blocks_promotion(harness):
+    """The last voter is upgraded while the join is waiting for a new member that still has the old version."""
+    mix = VersionMix(("3.6", "3.7", "3.7"), "3.6", "3.7")
+    cluster = scenarios.build_cluster(harness, mix)
     join = cluster.join(cluster.new_member(binary=latest_binary(mix.new_member)))
     join.member_env()
-    last = cluster.members[0]
-    last.stop()
-    last.binary = latest_binary("3.7")
-    cluster.revive(last)
+    last_old_voter = cluster.members[0]
+    last_old_voter.stop()
+    last_old_voter.binary = latest_binary("3.7")
+    cluster.revive(last_old_voter)
     join.start_member()
-    waiting_for(join, "it runs etcd 3.6.")
+    assert_promotion_blocked(join, Code.VERSION_TOO_OLD, "the new member runs etcd 3.6.")
     join.new.binary = latest_binary("3.7")
-    mended(join)
+    restart_with_default_flags(join)
 
 
-def test_a_newcomer_that_advertises_its_own_machine(harness):
-    """The voters advertise names, which only the file's endpoints help this worker to reach."""
+def test_loopback_client_url_blocks_promotion(harness):
+    """The voters advertise DNS names, so the worker reaches them only through the configured endpoints."""
     cluster = harness.cluster(fresh=True, stable=False)
     advertise_names(cluster)
     harness.wait_until_stable(cluster)
     join = cluster.join(cluster.new_member())
     join.start_member()
-    waiting_for(join, f"it advertises {join.new.advertised}, which only its own machine reaches")
+    message = f"advertises {join.new.advertised}, which is reachable only from its own machine"
+    assert_promotion_blocked(join, Code.CLIENT_URL_UNUSABLE, message)
     assert harness.run("cancel", cluster.name, join.new.name).code == 0
 
 
 def advertise_names(cluster: Cluster) -> None:
-    """The voters advertise names that do not resolve here, as behind NAT. The clusters file has their addresses."""
+    """Make the voters advertise unresolvable names, as behind NAT. The clusters file keeps their addresses."""
     cluster.single_use = True
     cluster.endpoints_override = cluster.endpoints()
     for member in cluster.members:

@@ -1,35 +1,37 @@
-"""A change never asks the member that it removes from the moment its act sends: etcd would panic (etcd#21966)."""
+"""No request reaches a member once its MemberRemove has been sent, because etcd would panic (etcd#21966)."""
 
 from __future__ import annotations
 
 from support.harness.core import LOOSE, Cluster, LocalMember, assert_exits_cleanly, eventually, follower
 
 
-def assert_not_asked_from_the_removal_on(cluster: Cluster, member: LocalMember) -> None:
-    [removal] = [call for call in cluster.sent("MemberRemove") if call.code == "OK"]
-    asked = [call for call in cluster.relays[member.name].calls if call.method == "Status"]
-    assert [call for call in asked if call.at < removal.at], "the act's own look asks it"
-    assert not [call for call in asked if not call.ended or call.ended >= removal.at]
+def assert_not_queried_after_removal(cluster: Cluster, member: LocalMember) -> None:
+    [removal] = [request for request in cluster.sent("MemberRemove") if request.code == "OK"]
+    status_requests = [request for request in cluster.relays[member.name].calls if request.method == "Status"]
+    assert [request for request in status_requests if request.at < removal.at], (
+        "the status check before the removal must query the member"
+    )
+    assert not [request for request in status_requests if not request.ended or request.ended >= removal.at]
 
 
-def test_a_voter_that_is_removed(harness):
-    """It ends by itself, in order."""
+def test_removed_voter_is_not_queried(harness):
+    """The removed voter exits cleanly by itself."""
     cluster = harness.cluster(fresh=True)
     cluster.policy = LOOSE
     target = follower(cluster)
     assert cluster.remove(target.name).wait().code == 0
-    assert_not_asked_from_the_removal_on(cluster, target)
+    assert_not_queried_after_removal(cluster, target)
     assert_exits_cleanly(target)
 
 
-def test_a_learner_that_is_rolled_back(harness):
-    """The join is cancelled, and its running learner ends by itself, in order."""
+def test_rolled_back_learner_is_not_queried(harness):
+    """When the join is cancelled, its running learner exits cleanly by itself."""
     cluster = harness.cluster()
     join = cluster.join(cluster.new_member(), "--hold-before", "promote")
     join.start_member()
-    eventually(lambda: harness.held(cluster.workflow_id(join.new)), "the join to be held")
-    end = harness.run("cancel", cluster.name, join.new.name, "--json")
-    assert (end.code, end.json["outcome"]) == (0, "cancelled"), end
+    eventually(lambda: harness.held(cluster.workflow_id(join.new)), "the join to wait for approval")
+    result = harness.run("cancel", cluster.name, join.new.name, "--json")
+    assert (result.code, result.json["outcome"]) == (0, "cancelled"), result
     assert cluster.counts() == (1, 0, 1)
-    assert_not_asked_from_the_removal_on(cluster, join.new)
+    assert_not_queried_after_removal(cluster, join.new)
     assert_exits_cleanly(join.new)

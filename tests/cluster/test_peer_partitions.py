@@ -1,4 +1,4 @@
-"""Members that don't reach each other: what it costs the cluster, and who is told."""
+"""Network partitions between peers: their effect on a join, and how they are reported."""
 
 from __future__ import annotations
 
@@ -11,56 +11,59 @@ from memberflow.etcd.stubs import rpc_pb2
 from support.harness.core import eventually, follower
 
 
-def test_a_member_that_only_the_leader_reaches_gets_no_vote(harness):
-    """It looks perfect, and with its vote the cluster would stop with its leader. The join names the ports to open."""
+def test_learner_connected_only_to_leader_is_not_promoted(harness):
+    """The learner seems healthy, but as a voter it would make quorum depend on the leader. The join names the peers."""
     cluster = harness.cluster(hosts=True)
     leader = cluster.leader()
-    one, other = (m.name for m in cluster.members if m is not leader)
+    first, second = (m.name for m in cluster.members if m is not leader)
     new = cluster.new_member()
-    cluster.hosts.cut_both_ways(new.name, one, other)
+    cluster.hosts.cut_both_ways(new.name, first, second)
     join = cluster.join(new)
     join.start_member()
     new.wait_until_serving()
-    told = [f"{name} and {new.name} don't reach each other" for name in (one, other)]
-    eventually(lambda: all(each in join.command.stderr_so_far() for each in told), "the missing links")
+    expected = [f"{name} and {new.name} cannot reach each other" for name in (first, second)]
+    eventually(
+        lambda: all(message in join.command.stderr_so_far() for message in expected),
+        "the join to report the disconnected peers",
+    )
     assert "learner" in cluster.roles().values()
-    # With one link more, no death of a single voter can stop the cluster.
-    cluster.hosts.reconnect(new.name, one)
-    end = join.wait()
-    assert (end.code, end.json["outcome"], end.json["verified"]) == (0, "promoted", True), end
-    # One direction of the mended link is enough for the vote. The other may come a moment later, and is told then.
-    late = (f"{new.name} can't reach {one} at", f"{one} can't reach {new.name} at")
-    warnings = [warning for warning in end.json["warnings"] if not warning.startswith(late)]
-    assert [told[1] in warning for warning in warnings] == [True], end
+    # With one more peer connection, the cluster survives the failure of any single voter.
+    cluster.hosts.reconnect(new.name, first)
+    result = join.wait()
+    assert (result.code, result.json["outcome"], result.json["verified"]) == (0, "promoted", True), result
+    # One direction of the restored connection is enough to promote. If the other lags, it causes a warning.
+    one_way_warnings = (f"{new.name} cannot reach {first} at", f"{first} cannot reach {new.name} at")
+    warnings = [warning for warning in result.json["warnings"] if not warning.startswith(one_way_warnings)]
+    assert [expected[1] in warning for warning in warnings] == [True], result
     status = harness.run("status", cluster.name)
-    assert "4 voters" in status.stdout
-    assert told[1] in re.sub(r"\s+", " ", status.stdout + status.stderr)
+    assert "4/4 voters" in status.stdout
+    assert expected[1] in re.sub(r"\s+", " ", status.stdout + status.stderr)
 
 
-@pytest.mark.parametrize("silent", [False, True], ids=["refused", "swallowed"])
-def test_a_member_that_no_voter_can_dial_gets_no_vote(harness, silent):
+@pytest.mark.parametrize("blackholed", [False, True], ids=["refused", "blackholed"])
+def test_learner_that_voters_cannot_dial_is_not_promoted(harness, blackholed):
     """
-    As after a typing mistake in its peer URL. It dials the voters itself, so it follows, and looks perfect.
+    A learner with a mistyped peer URL dials the voters itself, so it replicates and seems healthy.
 
-    Where its packets are dropped, the voters call the link up for some two seconds.
+    If packets to it are dropped, the voters report the connection as active for about two seconds.
     """
     cluster = harness.cluster(hosts=True)
     new = cluster.new_member()
-    with cluster.hosts.blackholed(new.peer_port) if silent else nullcontext():
+    with cluster.hosts.blackholed(new.peer_port) if blackholed else nullcontext():
         cluster.hosts.cut(*((m.name, new.name) for m in cluster.members if m is not new))
         join = cluster.join(new)
         join.start_member()
         new.wait_until_serving()
-        told = f"can't reach {new.name} at {new.peer_url}, where it is listed"
-        eventually(lambda: told in join.command.stderr_so_far(), "the missing links")
+        expected = f"cannot reach {new.name} at its peer URL {new.peer_url}"
+        eventually(lambda: expected in join.command.stderr_so_far(), "the join to report the disconnected peers")
         assert "learner" in cluster.roles().values()
     cluster.hosts.reconnect(new.name, cluster.leader().name)
-    end = join.wait()
-    assert (end.code, end.json["outcome"]) == (0, "promoted"), end
+    result = join.wait()
+    assert (result.code, result.json["outcome"]) == (0, "promoted"), result
 
 
-def test_a_voter_whose_address_has_changed(harness):
-    """It follows and answers, and etcd refuses every add. The text has the command that cures it."""
+def test_join_suggests_member_update_for_voter_with_new_address(harness):
+    """The voter replicates and responds, but etcd rejects every add. The suggested command fixes that."""
     cluster = harness.cluster(hosts=True)
     moved = follower(cluster)
     cluster.hosts.cut(*((m.name, moved.name) for m in cluster.members if m is not moved))
@@ -68,31 +71,31 @@ def test_a_voter_whose_address_has_changed(harness):
     cluster.revive(moved)
     new = cluster.new_member()
     join = cluster.join(new)
-    eventually(lambda: "--peer-urls=" in join.command.stderr_so_far(), "the cure")
-    assert f"can't reach {moved.name} at {moved.peer_url}, where it is listed" in join.command.stderr_so_far()
-    cure = re.search(r"`etcdctl member update (\w+) --peer-urls=(\S+)`", join.command.stderr_so_far())
-    assert cure.groups() == (cluster.id_of(moved), "URL")
+    eventually(lambda: "--peer-urls=" in join.command.stderr_so_far(), "the hint")
+    assert f"cannot reach {moved.name} at its peer URL {moved.peer_url}" in join.command.stderr_so_far()
+    command = re.search(r"`etcdctl member update (\w+) --peer-urls=(\S+)`", join.command.stderr_so_far())
+    assert command.groups() == (cluster.id_of(moved), "URL")
     client, url = cluster.client(cluster.leader()), cluster.hosts.url(f"{moved.name}.new", moved.peer_port)
-    client.clusterstub.MemberUpdate(rpc_pb2.MemberUpdateRequest(ID=int(cure[1], 16), peerURLs=[url]), timeout=5)
+    client.clusterstub.MemberUpdate(rpc_pb2.MemberUpdateRequest(ID=int(command[1], 16), peerURLs=[url]), timeout=5)
     client.close()
     join.start_member()
-    end = join.wait()
-    assert (end.code, end.json["warnings"]) == (0, []), end
+    result = join.wait()
+    assert (result.code, result.json["warnings"]) == (0, []), result
 
 
-@pytest.mark.parametrize("cause", ["the disk is too small", "the peer port is closed"])
-def test_a_snapshot_that_never_arrives(harness, cause):
-    """The leader sends its whole database again and again. That is no progress, so the stall clock ends it."""
+@pytest.mark.parametrize("cause", ["disk too small", "peer port closed"])
+def test_repeatedly_failing_snapshot_hits_stall_timeout(harness, cause):
+    """Resending the whole database does not count as progress, so the join is rolled back."""
     cluster = harness.cluster(hosts=True, flags=("--snapshot-count=5", "--snapshot-catchup-entries=5"))
     cluster.fill(10)
     cluster.policy = {"stall_timeout": "10s"}
-    new = cluster.new_member(small=cause == "the disk is too small")
-    if cause == "the peer port is closed":
+    new = cluster.new_member(small=cause == "disk too small")
+    if cause == "peer port closed":
         cluster.hosts.cut(*((m.name, new.name) for m in cluster.members if m is not new))
     join = cluster.join(new)
     join.start_member()
-    end = join.wait()
-    assert (end.code, end.json["outcome"]) == (1, "rolled-back"), end
-    told = rf"the leader failed to send the snapshot \d+ times: does .* Is there room on the disk of {new.name}"
-    assert re.search(told, end.json["reason"]), end.json["reason"]
+    result = join.wait()
+    assert (result.code, result.json["outcome"]) == (1, "rolled-back"), result
+    expected = rf"the leader failed to send the snapshot \d+ times; check that .* {new.name} has free disk space"
+    assert re.search(expected, result.json["reason"]), result.json["reason"]
     assert len(cluster.member_list()) == 3

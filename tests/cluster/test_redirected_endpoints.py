@@ -1,4 +1,4 @@
-"""A name that leads to another real cluster for a while is never evidence, and two names lead to no cluster."""
+"""Responses from the wrong cluster are never trusted, and one cluster cannot be configured under two names."""
 
 from __future__ import annotations
 
@@ -14,13 +14,13 @@ from support.harness.relay import Fault
 
 @pytest.fixture
 def other(harness):
-    """The only member of another cluster."""
+    """Yield the only member of an unrelated cluster."""
     with another_cluster(harness) as member:
         yield member
 
 
-def joins_and_is_led_away(harness: Harness, other: LocalMember) -> tuple[Cluster, Baseline, Join]:
-    """A join with a learner, whose cluster's name then leads to the other cluster."""
+def start_join_and_redirect(harness: Harness, other: LocalMember) -> tuple[Cluster, Baseline, Join]:
+    """Start a join, wait for its learner, and then point the cluster's endpoints at the other cluster."""
     cluster = harness.cluster()
     before = Baseline(cluster)
     join = cluster.join(cluster.new_member())
@@ -29,99 +29,99 @@ def joins_and_is_led_away(harness: Harness, other: LocalMember) -> tuple[Cluster
     return cluster, before, join
 
 
-def test_in_sync(harness, other):
-    """The join neither fails nor forgets its learner, and goes on when the name leads back."""
-    cluster, before, join = joins_and_is_led_away(harness, other)
+def test_join_survives_redirect_during_sync(harness, other):
+    """The join neither fails nor loses track of its learner, and continues once the endpoints are restored."""
+    cluster, before, join = start_join_and_redirect(harness, other)
     workflow_id = cluster.workflow_id(join.new)
-    eventually(lambda: reports_wrong_cluster(harness, workflow_id), "the join to see the other cluster")
+    eventually(lambda: reports_wrong_cluster(harness, workflow_id), "the join to report the wrong cluster")
     restore_endpoints(cluster)
     join.start_member()
-    end = join.wait()
-    assert (end.code, end.json["outcome"]) == (0, "promoted"), end
+    result = join.wait()
+    assert (result.code, result.json["outcome"]) == (0, "promoted"), result
     assert cluster.counts() == (1, 1, 0)
     before.assert_joined(join.new)
 
 
-def test_in_a_rollback(harness, other):
-    """Cancelled there, the join does not say that its learner is gone. It removes it when the name leads back."""
-    cluster, before, join = joins_and_is_led_away(harness, other)
+def test_rollback_waits_until_endpoints_are_restored(harness, other):
+    """The rollback does not conclude from the other cluster's member list that its learner is gone."""
+    cluster, before, join = start_join_and_redirect(harness, other)
     workflow_id = cluster.workflow_id(join.new)
     harness.cancel(workflow_id)
     eventually(lambda: "rollback" in harness.stage(workflow_id), "the rollback")
-    eventually(lambda: reports_wrong_cluster(harness, workflow_id), "the rollback to see the other cluster")
+    eventually(lambda: reports_wrong_cluster(harness, workflow_id), "the rollback to report the wrong cluster")
     assert join.command.is_running()
     restore_endpoints(cluster)
-    end = join.wait()
-    assert (end.code, end.json["outcome"]) == (1, "cancelled"), end
+    result = join.wait()
+    assert (result.code, result.json["outcome"]) == (1, "cancelled"), result
     assert cluster.counts() == (1, 0, 1)
     before.assert_unchanged()
 
 
-def test_as_the_answer_of_a_promote_is_lost(harness, other):
-    """Cancelled there, the join does not take its voter for gone: it was promoted, and the cancel came too late."""
+def test_lost_promote_response_is_reconciled_after_redirect(harness, other):
+    """The cancelled join does not conclude that its member is gone. It was promoted, so the cancel came too late."""
     cluster = harness.cluster()
     before = Baseline(cluster)
     new = cluster.new_member()
     workflow_id = cluster.workflow_id(new)
 
-    def lead_away_and_cancel() -> None:
+    def redirect_and_cancel() -> None:
         redirect_endpoints(cluster, other)
         harness.cancel(workflow_id)
 
-    cluster.inject(Fault("MemberPromote", "lose", on_response=once(lead_away_and_cancel)))
+    cluster.inject(Fault("MemberPromote", "lose", on_response=once(redirect_and_cancel)))
     join = cluster.join(new)
     join.start_member()
-    eventually(lambda: cluster.sent("MemberPromote"), "the promote", 60)
-    eventually(lambda: reports_wrong_cluster(harness, workflow_id), "the join to see the other cluster", 60)
+    eventually(lambda: cluster.sent("MemberPromote"), "the MemberPromote request", 60)
+    eventually(lambda: reports_wrong_cluster(harness, workflow_id), "the join to report the wrong cluster", 60)
     assert join.command.is_running()
     restore_endpoints(cluster)
-    end = join.wait()
-    assert (end.code, end.json["outcome"]) == (0, "promoted"), end
+    result = join.wait()
+    assert (result.code, result.json["outcome"]) == (0, "promoted"), result
     assert cluster.counts() == (1, 1, 0)
     before.assert_joined(new)
 
 
-def test_between_two_changes(harness, other):
-    """Another cluster under the name is refused by `plan` and shown by `doctor`, and taken by an explicit word."""
+def test_changed_cluster_id_is_refused_until_configured(harness, other):
+    """--dry-run refuses a different cluster and `doctor` shows its ID. Setting `cluster_id` accepts it."""
     cluster = harness.cluster()
-    known = cluster.members[0]
-    done = harness.run("join", cluster.name, known.name, "--peer-url", known.peer_url, "--json")
-    assert done.json["outcome"] == "already-voter", done
+    existing = cluster.members[0]
+    no_op = harness.run("join", cluster.name, existing.name, "--peer-url", existing.peer_url, "--json")
+    assert no_op.json["outcome"] == "already-voter", no_op
     redirect_endpoints(cluster, other)
 
-    def refused():
+    def refused_plan():
         plan = harness.run("join", cluster.name, "new", "--peer-url", "http://127.0.0.1:1", "--dry-run", "--json")
         return plan if "WrongCluster" in plan.stdout else None
 
-    plan = eventually(refused, "the plan to see the other cluster")
+    plan = eventually(refused_plan, "the plan to report the wrong cluster")
     assert plan.code == 5, plan
-    theirs = id_of(other)
-    assert f"cluster ID {theirs}" in harness.run("doctor", "--verbose").stdout
-    cluster.access["cluster_id"] = theirs
+    other_cluster_id = cluster_id_of(other)
+    assert f"cluster ID {other_cluster_id}" in harness.run("doctor", "--verbose").stdout
+    cluster.access["cluster_id"] = other_cluster_id
     harness.write_clusters_file()
-    eventually(lambda: refused() is None, "the worker to take the cluster that the file names")
+    eventually(lambda: refused_plan() is None, "the worker to accept the configured cluster ID")
     del cluster.access["cluster_id"]
     restore_endpoints(cluster)
 
 
-def test_two_names_of_one_cluster(harness):
-    """They would have two lines of turns. Where their endpoints do not meet, the cluster's ID shows it."""
+def test_second_name_for_same_cluster_is_refused(harness):
+    """Two names would mean two cluster locks. If their endpoints do not overlap, the cluster ID reveals the alias."""
     cluster = harness.cluster()
     voter, new = cluster.members[0], cluster.new_member()
-    known = harness.run("join", cluster.name, voter.name, "--peer-url", voter.peer_url, "--json")
-    assert known.json["outcome"] == "already-voter", known
+    existing = harness.run("join", cluster.name, voter.name, "--peer-url", voter.peer_url, "--json")
+    assert existing.json["outcome"] == "already-voter", existing
     harness.more_tables = f'[clusters.alias]\nendpoints = ["{voter.client_url}"]\n'
     harness.write_clusters_file()
     try:
-        end = harness.run("join", "alias", new.name, "--peer-url", new.peer_url, "--json")
+        result = harness.run("join", "alias", new.name, "--peer-url", new.peer_url, "--json")
     finally:
         harness.more_tables = ""
         harness.write_clusters_file()
-    assert (end.code, end.json["outcome"], cluster.changes()) == (2, "refused", []), end
-    assert f"clusters {cluster.name} and alias are one etcd cluster" in end.json["reason"], end
+    assert (result.code, result.json["outcome"], cluster.changes()) == (2, "refused", []), result
+    assert f"clusters {cluster.name} and alias are the same etcd cluster" in result.json["reason"], result
 
 
-def id_of(member):
-    """The ID of a member's cluster, as etcd prints it."""
+def cluster_id_of(member):
+    """Return the ID of a member's cluster, in hex."""
     client = EtcdClient(ConnectionConfig((member.client_url,)))
     return client.check_status().cluster_id

@@ -1,23 +1,24 @@
-"""The fault table of the removal: its calls are spoilt, the member goes, and nothing takes effect twice."""
+"""The removal under a table of faults: the member is removed, and no request takes effect twice."""
 
 from __future__ import annotations
 
 import pytest
 from removal_cases import ONCE, ONCE_OR_TWICE, RemovalCase, run_removal_case
 
+from memberflow.membership.codes import Code
 from support.faults.crashes import leader_killed
 from support.faults.join_faults import inject_faults
 from support.harness.core import LOOSE, Cluster, dead_follower, follower
 from support.harness.relay import Fault
 
-TABLE = [
-    RemovalCase("no trouble"),
-    RemovalCase("refused on the way", inject_faults(Fault("MemberRemove", "refuse"))),
-    RemovalCase("a dead member of three", target=dead_follower, policy={"min_voters": 2}),
-    RemovalCase("lost answer to the move", inject_faults(Fault("MoveLeader", "lose")), Cluster.leader, moves=ONCE),
-    # Five, so that the cluster can spare both. Where the lead falls to the very member that goes, it is moved away.
+CASES = [
+    RemovalCase("no fault"),
+    RemovalCase("connection refused", inject_faults(Fault("MemberRemove", "refuse"))),
+    RemovalCase("one of three voters is down", target=dead_follower, policy={"min_voters": 2}),
+    RemovalCase("MoveLeader response lost", inject_faults(Fault("MoveLeader", "lose")), Cluster.leader, moves=ONCE),
+    # Five voters tolerate losing both members. If the old member wins the election, leadership is moved away from it.
     RemovalCase(
-        "leader killed as the removal arrives",
+        "leader killed as MemberRemove arrives",
         leader_killed("MemberRemove"),
         size=5,
         removes=ONCE_OR_TWICE,
@@ -27,21 +28,22 @@ TABLE = [
 ]
 
 
-@pytest.mark.parametrize("row", TABLE, ids=lambda row: row.description)
-def test_removal(harness, row):
-    """It goes through, under load; `remove_in_trouble` says what that means."""
-    run_removal_case(harness, row)
+@pytest.mark.parametrize("case", CASES, ids=lambda case: case.description)
+def test_removal_under_fault(harness, case):
+    """The removal succeeds under a write load. See `run_removal_case` for the assertions."""
+    run_removal_case(harness, case)
 
 
-def test_a_full_member_leaves_no_alarm_behind(harness):
-    """etcd keeps the alarm of a member that left, and takes no writes. `status` says so first, while it is there."""
+def test_removal_disarms_nospace_alarm_of_removed_member(harness):
+    """etcd keeps a removed member's alarm and continues to reject writes. Beforehand, `status` leads with the alarm."""
     cluster = harness.cluster(fresh=True)
     cluster.policy = LOOSE
     full = follower(cluster)
     cluster.set_alarm(cluster.id_of(full), "NOSPACE")
-    told = harness.run("status", cluster.name).stdout
-    assert (cluster.accepts_writes(), "No write goes through!" in told.splitlines()[0]) == (False, True), told
-    end = cluster.remove(full.name).wait()
-    assert (end.code, end.json["outcome"]) == (0, "removed"), end
-    assert any("NOSPACE, which is lifted" in warning for warning in end.json["warnings"]), end
+    output = harness.run("status", cluster.name).stdout
+    assert (cluster.accepts_writes(), "rejecting writes" in output.splitlines()[0]) == (False, True), output
+    result = cluster.remove(full.name).wait()
+    assert (result.code, result.json["outcome"]) == (0, "removed"), result
+    assert Code.ALARM_DISARMED in result.json["warning_codes"], result
+    assert any("disarmed the NOSPACE alarm" in warning for warning in result.json["warnings"]), result
     assert cluster.accepts_writes()

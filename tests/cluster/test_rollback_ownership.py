@@ -1,4 +1,4 @@
-"""What a change may undo is what it did: learners, handovers, halves of a replace."""
+"""A change rolls back only its own effects: its learner, its member env and its part of a replacement."""
 
 from __future__ import annotations
 
@@ -7,165 +7,169 @@ from contextlib import closing, suppress
 import grpc
 
 from memberflow.etcd.stubs import rpc_pb2
+from memberflow.membership.codes import Code
+from memberflow.membership.failures import Failure
 from memberflow.messages.ids import change_id
 from support.harness.core import LOOSE, Cluster, Join, eventually, follower
 from support.harness.relay import Fault
 
 
-def swap_by_hand(join: Join) -> str:
-    """Somebody else removes the learner, and adds another one at the same peer URL; its ID."""
+def swap_learner(join: Join) -> str:
+    """Remove the learner from another client, add a new one at the same peer URL, and return its ID."""
     cluster = join.cluster
     with closing(cluster.client(cluster.leader())) as client:
         client.remove_member(int(cluster.id_of(join.new), 16))
 
         def add() -> str:
             request = rpc_pb2.MemberAddRequest(peerURLs=[join.new.peer_url], isLearner=True)
-            with suppress(grpc.RpcError):  # within a second, the same URL makes the ID that was removed
+            with suppress(grpc.RpcError):  # within the same second, the same URL yields the removed ID
                 return f"{client.clusterstub.MemberAdd(request, timeout=5).member.ID:x}"
             return ""
 
-        return eventually(add, "an ID of its own")
+        return eventually(add, "a learner with a new ID")
 
 
-def test_a_learner_that_somebody_put_in_the_place_of_ours_stays(harness):
-    """It has our peer URL and another ID: the join ends, and does not take it away."""
+def test_foreign_learner_at_same_peer_url_is_not_removed(harness):
+    """The learner has the join's peer URL but a different ID, so the join fails and leaves it in place."""
     cluster = harness.cluster()
     before = cluster.roles()
     join = cluster.join(cluster.new_member())
     join.member_env()
-    theirs = swap_by_hand(join)
-    end = join.wait()
-    assert (end.code, end.json["failure"]) == (1, "RemovedByOthers"), end
-    assert {**before, theirs: "learner"} == cluster.roles()
+    foreign = swap_learner(join)
+    result = join.wait()
+    assert (result.code, result.json["failure"]) == (1, "RemovedByOthers"), result
+    assert {**before, foreign: "learner"} == cluster.roles()
     assert cluster.counts() == (1, 0, 0)
 
 
-def test_the_address_of_a_cleared_learner_may_be_asked_again(harness):
-    """The next member often comes from the same machine: same client URL, another name and peer URL."""
+def test_client_url_of_removed_learner_can_be_reused(harness):
+    """The next member often runs on the same machine, with the same client URL but another name and peer URL."""
     cluster = harness.cluster()
     cluster.policy = {"stall_timeout": "20s"}
-    left = cluster.new_member()
-    first = cluster.join(left, "--hold-before", "promote")
+    abandoned = cluster.new_member()
+    first = cluster.join(abandoned, "--hold-before", "promote")
     first.start_member()
-    eventually(lambda: harness.held(cluster.workflow_id(left)), "the first join to be held")
-    orphan = cluster.id_of(left)
-    harness.terminate(cluster.workflow_id(left))
+    eventually(lambda: harness.held(cluster.workflow_id(abandoned)), "the first join to wait for approval")
+    orphan = cluster.id_of(abandoned)
+    harness.terminate(cluster.workflow_id(abandoned))
     first.wait()
-    new = cluster.new_member(advertised=left.advertised)
-    cluster.relays[left.name].upstream = cluster.relays[new.name].upstream
+    new = cluster.new_member(advertised=abandoned.advertised)
+    cluster.relays[abandoned.name].upstream = cluster.relays[new.name].upstream
     assert harness.run("remove", cluster.name, orphan, timeout=90).code == 0
     other = cluster.join(new)
     other.member_env()
-    eventually(lambda: left.process.exit_code() is not None, "the process of the orphan to end")
-    assert left.process.exit_code() == 0
-    cluster.relays[left.name].stop()
-    cluster.relays[left.name].upstream = new.client_port
-    cluster.relays[left.name].start()
+    eventually(lambda: abandoned.process.exit_code() is not None, "the orphaned learner to exit")
+    assert abandoned.process.exit_code() == 0
+    cluster.relays[abandoned.name].stop()
+    cluster.relays[abandoned.name].upstream = new.client_port
+    cluster.relays[abandoned.name].start()
     other.start_member()
-    end = other.wait()
-    assert (end.code, end.json["outcome"]) == (0, "promoted"), end
+    result = other.wait()
+    assert (result.code, result.json["outcome"]) == (0, "promoted"), result
     assert orphan not in cluster.roles()
 
 
-def test_a_handover_is_withdrawn_in_a_rollback(harness):
-    """Whoever asks while the learner is being removed, and afterwards, starts no member with it."""
+def test_member_env_is_withdrawn_during_rollback(harness):
+    """The member env is unavailable both while the learner is being removed and afterward."""
     cluster = harness.cluster()
     new = cluster.new_member()
     join = cluster.join(new)
     join.member_env()
-    asked: list[int] = []
-    kept: list[bool] = []
+    exit_codes: list[int] = []
+    in_memo: list[bool] = []
 
-    def ask() -> None:
-        asked.append(harness.run("env", cluster.name, new.name).code)
-        kept.append(
+    def read_member_env() -> None:
+        exit_codes.append(harness.run("env", cluster.name, new.name).code)
+        in_memo.append(
             "member_env" in harness.describe(cluster.workflow_id(new))["workflowExecutionInfo"]["memo"]["fields"]
         )
 
-    cluster.inject(Fault("MemberRemove", "pass", on_request=ask))
+    cluster.inject(Fault("MemberRemove", "pass", on_request=read_member_env))
     harness.cancel(cluster.workflow_id(new))
     assert join.wait().json["outcome"] == "cancelled"
-    assert (asked, kept) == ([1], [False])
+    assert (exit_codes, in_memo) == ([1], [False])
     assert harness.run("env", cluster.name, new.name).code == 1
 
 
-def fail_between_halves(cluster: Cluster) -> Join:
-    """A replace whose new member has joined, and whose removal is then cancelled."""
+def cancel_before_removal(cluster: Cluster) -> Join:
+    """Run a replacement until its new member has joined, and cancel it before the old member is removed."""
     harness = cluster.harness
     cluster.inject(Fault("MemberRemove", "refuse", times=None), Fault("MoveLeader", "refuse", times=None))
     replace = cluster.replace(cluster.members[0].name, cluster.new_member())
     replace.start_member()
     workflow_id = change_id(cluster.name, "replace", replace.new.name)
-    eventually(lambda: harness.view(workflow_id)["stage"] in ("move-leader", "remove"), "the second half")
+    eventually(lambda: harness.view(workflow_id)["stage"] in ("move-leader", "remove"), "the removal to begin")
     harness.cancel(workflow_id)
-    end = replace.wait()
-    assert (end.code, end.json["outcome"]) == (1, "failed"), end
-    assert "new joined, old not removed" in end.json["reason"]
-    assert "ask for the same replacement again" in end.json["hint"]
+    result = replace.wait()
+    assert (result.code, result.json["outcome"]) == (1, "failed"), result
+    assert f"{replace.new.name} has joined, but {cluster.members[0].name} was not removed" in result.json["reason"]
+    assert "request the same replacement again" in result.json["hint"]
     for relay in cluster.relays.values():
         relay.faults.clear()
     return replace
 
 
-def test_a_replace_of_the_only_voter_goes_on_between_its_halves(harness):
-    """The second run is judged by what the first began with: one voter, whatever min_voters is. The plan agrees."""
+def test_rerun_completes_replacement_of_only_voter(harness):
+    """The re-run is evaluated against the original size of one voter, regardless of min_voters. --dry-run agrees."""
     cluster = harness.cluster(1, fresh=True)
     old_id = cluster.id_of(cluster.members[0])
-    failed = fail_between_halves(cluster)
+    failed = cancel_before_removal(cluster)
     plan = harness.run(
         "replace", cluster.name, old_id, failed.new.name, "--peer-url", failed.new.peer_url, "--dry-run", "--json"
     )
     assert plan.code == 0, plan
-    end = cluster.replace(cluster.members[0].name, failed.new).wait()
-    assert (end.code, end.json["outcome"], end.json.get("verified")) == (0, "replaced", True), end
+    result = cluster.replace(cluster.members[0].name, failed.new).wait()
+    assert (result.code, result.json["outcome"], result.json.get("verified")) == (0, "replaced", True), result
     assert list(cluster.roles()) == [cluster.id_of(failed.new)]
     assert len(cluster.sent("MemberAdd")) == 1
     assert len(cluster.sent("MemberPromote")) == 1
 
 
-def test_nobody_shrinks_a_cluster_by_replacing_a_member_with_another_of_it(harness):
-    """The new one is a voter already, and no earlier run says that it was to come: min_voters counts."""
+def test_replacement_with_existing_voter_cannot_bypass_min_voters(harness):
+    """The new member is already a voter and no earlier run added it, so min_voters applies."""
     cluster = harness.cluster()
     old, other = follower(cluster), cluster.leader()
-    end = cluster.replace(cluster.id_of(old), other).wait()
-    assert (end.code, end.json["outcome"]) == (5, "refused"), end
-    assert "min_voters is 3" in end.json["reason"]
+    result = cluster.replace(cluster.id_of(old), other).wait()
+    assert (result.code, result.json["outcome"]) == (5, "refused"), result
+    assert "min_voters is 3" in result.json["reason"]
     assert cluster.counts() == (0, 0, 0)
 
 
-def test_a_replace_that_finds_another_member_at_the_new_peer_url_removes_nothing(harness):
-    """It was nobody's when the replace was asked for, and somebody else's voter when its turn came."""
+def test_replacement_refused_if_peer_url_is_taken_while_queued(harness):
+    """The peer URL belongs to another voter by the time the replacement acquires the lock. Nothing is removed."""
     cluster = harness.cluster()
     before = cluster.roles()
-    theirs = cluster.new_member("theirs")
-    join = cluster.join(theirs)
+    foreign = cluster.new_member("rival")
+    join = cluster.join(foreign)
     join.member_env()
-    ours = cluster.new_member(peer=theirs.peer_url)
-    replace = cluster.replace(follower(cluster).name, ours)
-    workflow_id = change_id(cluster.name, "replace", ours.name)
-    eventually(lambda: "its turn behind" in harness.waiting_for(workflow_id), "the replace to wait in line")
+    new = cluster.new_member(peer=foreign.peer_url)
+    replace = cluster.replace(follower(cluster).name, new)
+    workflow_id = change_id(cluster.name, "replace", new.name)
+    eventually(lambda: Code.QUEUED in harness.wait_codes(workflow_id), "the replacement to be queued")
     join.start_member()
     assert join.wait().json["outcome"] == "promoted"
-    end = replace.wait()
-    assert (end.code, end.json["outcome"]) == (5, "refused"), end
-    assert "belongs to member theirs" in end.json["reason"]
-    assert {**before, cluster.id_of(theirs): "voter"} == cluster.roles()
+    result = replace.wait()
+    assert (result.code, result.json["outcome"]) == (5, "refused"), result
+    assert result.json["failure"] == Failure.PEER_URL_CONFLICT
+    assert "is already used by rival" in result.json["reason"]
+    assert {**before, cluster.id_of(foreign): "voter"} == cluster.roles()
 
 
-def test_what_is_refused_with_the_turn_moved_no_leadership(harness):
-    """A voter died while the removal of the leader waited in line: nothing of it is begun."""
+def test_removal_refused_after_queueing_does_not_move_leadership(harness):
+    """A voter dies while the removal of the leader is queued, so the removal is refused before its first step."""
     cluster = harness.cluster(fresh=True)
     cluster.policy = LOOSE
     join = cluster.join(cluster.new_member(), "--hold-before", "promote")
     join.start_member()
-    eventually(lambda: harness.held(cluster.workflow_id(join.new)), "the join to be held")
+    eventually(lambda: harness.held(cluster.workflow_id(join.new)), "the join to wait for approval")
     leader, dead = cluster.leader(), follower(cluster)
     removal = cluster.remove(leader.name)
     workflow_id = change_id(cluster.name, "remove", leader.name)
-    eventually(lambda: "its turn behind" in harness.waiting_for(workflow_id), "the removal to wait in line")
+    eventually(lambda: Code.QUEUED in harness.wait_codes(workflow_id), "the removal to be queued")
     dead.kill()
     harness.cancel(cluster.workflow_id(join.new))
-    end = removal.wait()
-    assert (end.code, end.json["outcome"]) == (5, "refused"), end
-    assert "lose its quorum" in end.json["reason"]
+    result = removal.wait()
+    assert (result.code, result.json["outcome"]) == (5, "refused"), result
+    assert result.json["failure"] == Failure.QUORUM_AT_RISK
+    assert "lose quorum" in result.json["reason"]
     assert not cluster.sent("MoveLeader")

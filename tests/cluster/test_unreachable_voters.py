@@ -1,4 +1,4 @@
-"""A voter that only this worker cannot reach is not called down: a reachable URL in `endpoints` helps."""
+"""A voter that only the worker cannot reach is not reported as down, and a reachable URL in `endpoints` fixes it."""
 
 from __future__ import annotations
 
@@ -8,75 +8,81 @@ from dataclasses import replace
 import pytest
 
 from memberflow.local.processes import free_port
+from memberflow.membership.codes import Code
 from support.harness.core import LOOSE, eventually, follower
 from support.harness.member import Member
 
 
-def voters(harness, cluster, silent):
-    """The plan of another voter's removal, and its row about voters."""
-    other = next(m for m in cluster.members if m not in (cluster.leader(), silent))
+def plan_other_removal(harness, cluster, unreachable):
+    """Dry-run the removal of a different follower, and return the plan and its `voters` check."""
+    other = next(m for m in cluster.members if m not in (cluster.leader(), unreachable))
     plan = harness.run("remove", cluster.name, other.name, "--force", "--dry-run", "--json")
     return plan, next(check for check in plan.json["checks"] if check["name"] == "voters")
 
 
-def test_a_voter_behind_another_address(harness):
-    """Its advertised URL leads nowhere from here, as behind NAT, and the leader hears it: it lives in every plan."""
+def test_voter_reachable_only_by_leader_counts_as_up(harness):
+    """The voter's advertised URL is unreachable from the worker, as behind NAT, but the leader can reach it."""
     cluster = harness.cluster()
     hidden = follower(cluster)
     cluster.hide(hidden)
-    plan, row = voters(harness, cluster, hidden)
-    assert "this worker cannot reach these voters, although the leader does: " + hidden.name in row["reason"], plan
-    assert f"a client URL at which this worker reaches {hidden.name} into `endpoints`" in row["hint"], plan
-    assert (plan.code, "are down" in plan.stdout) == (0, False), plan
-    assert order_of(harness, cluster, hidden) == "add-first"
+    plan, finding = plan_other_removal(harness, cluster, hidden)
+    assert finding["code"] == Code.VOTER_UNREACHABLE, plan
+    assert f"{hidden.name} is up according to the leader, but this worker cannot reach it" in finding["reason"], plan
+    assert f"add a reachable client URL for {hidden.name} to `endpoints`" in finding["hint"], plan
+    assert (plan.code, "is down" in plan.stdout, Code.VOTER_DOWN in plan.stdout) == (0, False, False), plan
+    assert replacement_order(harness, cluster, hidden) == "add-first"
     cluster.extra_endpoints = [hidden.client_url]
     harness.write_clusters_file()
-    _, row = eventually(lambda: seen(voters(harness, cluster, hidden)), "the worker to reach it at the configured URL")
-    assert row["reason"] == "3 of 3 alive"
+    _, finding = eventually(
+        lambda: if_voters_ok(plan_other_removal(harness, cluster, hidden)),
+        "the worker to reach it at the configured URL",
+    )
+    assert finding["reason"] == "3/3 voters up"
 
 
-def order_of(harness, cluster, old):
-    """The half of a replacement that would come first."""
+def replacement_order(harness, cluster, old):
+    """Return the order that a replacement of this member would use."""
     new = cluster.new_member()
     plan = harness.run("replace", cluster.name, old.name, new.name, "--peer-url", new.peer_url, "--dry-run", "--json")
-    told = next(check["reason"] for check in plan.json["checks"] if check["name"] == "order")
-    return told.split(":")[0]
+    message = next(check["reason"] for check in plan.json["checks"] if check["name"] == "order")
+    return message.split(",")[0]
 
 
-def seen(found):
-    """The same, if every voter is alive."""
-    return found if found[1]["verdict"] == "ok" else None
+def if_voters_ok(plan_and_check):
+    """Return the result of `plan_other_removal` if all voters are up, or None otherwise."""
+    return plan_and_check if plan_and_check[1]["verdict"] == "ok" else None
 
 
-@pytest.mark.parametrize("end", [Member.kill, Member.freeze])
-def test_a_dead_voter_is_down(harness, end):
-    """The leader does not hear it either. Of a frozen one raft's own state does not show it for some seconds."""
+@pytest.mark.parametrize("stop", [Member.kill, Member.freeze])
+def test_voter_unreachable_by_leader_is_down(harness, stop):
+    """For a frozen voter, Raft's own progress state does not show this for several seconds."""
     cluster = harness.cluster()
     dead = follower(cluster)
-    end(dead)
+    stop(dead)
     cluster.hide(dead)
-    plan, row = voters(harness, cluster, dead)
-    assert f"these voters are down: {dead.name}" in row["reason"], plan
+    plan, finding = plan_other_removal(harness, cluster, dead)
+    assert finding["code"] == Code.VOTER_DOWN, plan
+    assert f"{dead.name} is down" in finding["reason"], plan
     assert plan.code == 5, plan
-    assert order_of(harness, cluster, dead) == "remove-first"
+    assert replacement_order(harness, cluster, dead) == "remove-first"
 
 
-def test_status_and_doctor_warn_of_endpoints(harness):
-    """Before the day on which a new worker would not find the cluster: one of the endpoints is alive, two are not."""
+def test_status_and_doctor_warn_about_stale_endpoints(harness):
+    """With only one of three endpoints alive, the warning comes before a new worker fails to find the cluster."""
     cluster = harness.cluster()
     cluster.policy = LOOSE
     cluster.endpoints_override = [cluster.leader().advertised, "http://127.0.0.1:1", "http://127.0.0.1:2"]
     cluster.cleanups.append(cluster.endpoints_override.clear)
     harness.write_clusters_file()
-    told = f"only {cluster.endpoints_override[0]} leads to a voter that is alive"
+    message = f"{cluster.endpoints_override[0]} is the only configured endpoint that points to a healthy voter"
     status = harness.run("status", cluster.name)
     doctor = harness.run("doctor")
-    assert told in status.stdout, status
-    assert told in doctor.stdout, doctor
+    assert message in status.stdout, status
+    assert message in doctor.stdout, doctor
 
 
-def test_two_clusters_of_one_id(harness):
-    """Somebody recovered one member's data with --force-new-cluster, and the other two members still run."""
+def test_split_cluster_with_same_id_is_detected(harness):
+    """One member's data is recovered with --force-new-cluster while the other two members are still running."""
     cluster = harness.cluster()
     cluster.single_use = True
     old = follower(cluster)
@@ -88,11 +94,11 @@ def test_two_clusters_of_one_id(harness):
     copy.start()
     cluster.cleanups.append(copy.kill)
     copy.wait_until_serving()
-    told = f"another cluster with the same ID has {old.name} ({cluster.id_of(old)})"
+    message = f"another cluster with the same ID has the members {old.name} ({cluster.id_of(old)})"
     status = harness.run("status", cluster.name)
-    assert "3 voters" in status.stdout, status
-    assert f"Member lists differ: {told}" in " ".join(status.stdout.split()), status
+    assert "/3 voters" in status.stdout, status
+    assert f"member lists differ: {message}" in " ".join(status.stdout.split()), status
     assert "memberflow remove" not in status.stdout, status
     plan = harness.run("remove", cluster.name, other.name, "--force", "--dry-run", "--json")
-    row = next(check for check in plan.json["checks"] if check["name"] == "member lists")
-    assert (row["verdict"], told in row["reason"]) == ("wait", True), plan
+    finding = next(check for check in plan.json["checks"] if check["name"] == "member lists")
+    assert (finding["verdict"], message in finding["reason"]) == ("wait", True), plan

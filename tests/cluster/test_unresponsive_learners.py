@@ -1,4 +1,4 @@
-"""A learner that does not answer is not promoted, however well its log matches."""
+"""An unresponsive learner is never promoted, even if its log has caught up."""
 
 from __future__ import annotations
 
@@ -7,60 +7,62 @@ import shutil
 
 import pytest
 
+from memberflow.membership.codes import Code
 from support.harness.core import eventually
 from support.harness.relay import Fault
 
 
-def hang(cluster, new):
-    """From now on no Status of this member is answered; it lives."""
+def drop_status_responses(cluster, new):
+    """Drop every Status response from the member, which keeps running."""
     cluster.relays[new.name].inject(Fault("Status", "lose", times=None))
 
 
-def silent_for(harness, workflow_id, seconds):
-    """The wait has found the learner silent for so long."""
+def wait_while_unresponsive(harness, workflow_id, seconds):
+    """Wait until the heartbeat shows that the sync has lasted `seconds` and that the learner is unresponsive."""
 
-    def waited():
-        told = harness.heartbeat(workflow_id)
-        elapsed = re.search(r'"elapsed": ?([\d.]+)', told)
-        return "does not answer" in told and elapsed is not None and float(elapsed[1]) >= seconds
+    def has_waited():
+        heartbeat = harness.heartbeat(workflow_id)
+        elapsed = re.search(r'"elapsed": ?([\d.]+)', heartbeat)
+        is_unresponsive = Code.NOT_REPLICATING in heartbeat or Code.AWAITING_CLIENT_PORT in heartbeat
+        return is_unresponsive and elapsed is not None and float(elapsed[1]) >= seconds
 
-    eventually(waited, f"{seconds} s of silence", 60)
+    eventually(has_waited, f"the learner to be unresponsive for {seconds}s", 60)
 
 
-def test_a_learner_that_hangs_is_not_promoted(harness):
-    """Only its own word counts, whatever the leader says of its log. One raft entry is to free it."""
+def test_hung_learner_is_not_promoted_until_it_responds(harness):
+    """The leader's view of its log is not enough. The join commits one Raft entry in an attempt to unblock it."""
     cluster = harness.cluster()
     new = cluster.new_member()
-    hang(cluster, new)
+    drop_status_responses(cluster, new)
     join = cluster.join(new)
     join.start_member()
-    eventually(lambda: cluster.sent("Alarm"), "the nudge", 60)
+    eventually(lambda: cluster.sent("Alarm"), "the Raft entry that unblocks the learner", 60)
     assert not cluster.sent("MemberPromote")
     cluster.clear_faults()
-    end = join.wait()
-    assert (end.code, end.json["outcome"], end.json["verified"]) == (0, "promoted", True), end
+    result = join.wait()
+    assert (result.code, result.json["outcome"], result.json["verified"]) == (0, "promoted", True), result
 
 
-@pytest.mark.parametrize("trouble", ["frozen", "wiped"])
-def test_a_learner_that_does_not_live_is_never_promoted(harness, trouble):
-    """However well it was in sync before."""
+@pytest.mark.parametrize("fault", ["frozen", "wiped"])
+def test_learner_that_fails_after_sync_is_not_promoted(harness, fault):
+    """Having caught up earlier is not enough."""
     cluster = harness.cluster()
     new = cluster.new_member()
     join = cluster.join(new, "--hold-before", "promote")
     join.start_member()
     workflow_id = cluster.workflow_id(new)
-    eventually(lambda: harness.held(workflow_id), "the join to be held")
-    if trouble == "frozen":
+    eventually(lambda: harness.held(workflow_id), "the join to wait for approval")
+    if fault == "frozen":
         new.freeze()
     else:
         new.kill()
-    if trouble == "wiped":
+    if fault == "wiped":
         shutil.rmtree(new.directory / "data")
         new.start(join.member_env())
     assert harness.run("resume", cluster.name, new.name).code == 0
-    silent_for(harness, workflow_id, 4)
+    wait_while_unresponsive(harness, workflow_id, 4)
     assert not cluster.sent("MemberPromote")
-    if trouble == "frozen":
+    if fault == "frozen":
         new.thaw()
         assert join.wait().json["outcome"] == "promoted"
     else:

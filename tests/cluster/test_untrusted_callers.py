@@ -1,4 +1,4 @@
-"""A stranger who may write to the Temporal namespace: what the worker does not do for one."""
+"""What the worker refuses to do for an attacker who has write access to the Temporal namespace."""
 
 from __future__ import annotations
 
@@ -22,17 +22,17 @@ from support.harness.core import Cluster, Harness, eventually, follower
 
 
 @dataclass
-class Call:
-    """An activity that the stranger wants to be run, with this payload."""
+class ForgedActivity:
+    """An activity that the attacker schedules, and its payload."""
 
     activity: str
     payload: dict[str, Any]
 
 
-async def call(wanted: Call) -> Any:
+async def run_forged(forged: ForgedActivity) -> Any:
     return await workflow.execute_activity(
-        wanted.activity,
-        wanted.payload,
+        forged.activity,
+        forged.payload,
         task_queue=TASK_QUEUE,
         start_to_close_timeout=timedelta(seconds=20),
         heartbeat_timeout=timedelta(seconds=15),
@@ -42,58 +42,64 @@ async def call(wanted: Call) -> Any:
 
 @workflow.defn(name="Evil")
 class Evil:
-    """A workflow type of the stranger's own."""
+    """A workflow type that the attacker defines."""
 
     @workflow.run
-    async def run(self, wanted: Call) -> Any:
-        return await call(wanted)
+    async def run(self, forged: ForgedActivity) -> Any:
+        return await run_forged(forged)
 
 
 @workflow.defn(name="RemoveMember")
 class ForgedRemoval:
-    """A workflow of this service's type, with the stranger's code, run by the stranger's worker."""
+    """A workflow with memberflow's type name and the attacker's code, run by the attacker's worker."""
 
     @workflow.run
-    async def run(self, wanted: Call) -> Any:
-        return await call(wanted)
+    async def run(self, forged: ForgedActivity) -> Any:
+        return await run_forged(forged)
 
 
 @workflow.defn(name="JoinMember")
 class ForgedJoin:
-    """As the removal."""
+    """The equivalent of `ForgedRemoval` for a join."""
 
     @workflow.run
-    async def run(self, wanted: Call) -> Any:
-        return await call(wanted)
+    async def run(self, forged: ForgedActivity) -> Any:
+        return await run_forged(forged)
 
 
-class Stranger:
-    """Starts workflows on a worker of its own, and activities on the worker of the lab."""
+class Attacker:
+    """Runs workflows on its own worker, and schedules their activities on the harness's worker."""
 
     def __init__(self, client: Client, cluster: Cluster) -> None:
         self.client = client
         self.cluster = cluster
-        self.queue = f"stranger-{uuid4()}"
+        self.queue = f"attacker-{uuid4()}"
         etcd = cluster.client(cluster.members[0])
-        listed = etcd.clusterstub.MemberList(rpc_pb2.MemberListRequest(linearizable=True))
-        self.cluster_id = f"{listed.header.cluster_id:x}"
+        response = etcd.clusterstub.MemberList(rpc_pb2.MemberListRequest(linearizable=True))
+        self.cluster_id = f"{response.header.cluster_id:x}"
         etcd.close()
 
     def worker(self) -> Worker:
-        kinds = [Evil, ForgedRemoval, ForgedJoin]
-        return Worker(self.client, task_queue=self.queue, workflows=kinds, workflow_runner=UnsandboxedWorkflowRunner())
+        workflows = [Evil, ForgedRemoval, ForgedJoin]
+        return Worker(
+            self.client, task_queue=self.queue, workflows=workflows, workflow_runner=UnsandboxedWorkflowRunner()
+        )
 
-    def order(self, member_id: str, **more: Any) -> dict[str, Any]:
-        """An order to do away with a member, with the loosest policy that there is."""
-        loose = {"min_voters": 1}
-        context = {"cluster": self.cluster.name, "cluster_id": self.cluster_id, "policy": loose, "name": "x"}
-        return {"step": "add", "facts": {**context, "member_id": member_id, **more}}
+    def step_input(self, member_id: str, **overrides: Any) -> dict[str, Any]:
+        """Return a forged input for removing a member, with the most permissive policy."""
+        policy = {"min_voters": 1}
+        context = {"cluster": self.cluster.name, "cluster_id": self.cluster_id, "policy": policy, "name": "x"}
+        return {"step": "add", "context": {**context, "member_id": member_id, **overrides}}
 
-    async def ask(self, kind: str, activity: str, payload: dict[str, Any], workflow_id: str = "") -> Any:
-        """The activity's result, or its error's type and text."""
+    async def execute(self, workflow_type: str, activity: str, payload: dict[str, Any], workflow_id: str = "") -> Any:
+        """Run the activity from a forged workflow, and return its result or "<error type>: <message>"."""
         workflow_id = workflow_id or change_id(self.cluster.name, "remove", f"x-{uuid4()}")
         handle = await self.client.start_workflow(
-            kind, Call(activity, payload), id=workflow_id, task_queue=self.queue, run_timeout=timedelta(seconds=40)
+            workflow_type,
+            ForgedActivity(activity, payload),
+            id=workflow_id,
+            task_queue=self.queue,
+            run_timeout=timedelta(seconds=40),
         )
         try:
             return await handle.result()
@@ -103,32 +109,32 @@ class Stranger:
 
 
 @pytest.fixture
-async def stranger(harness: Harness, temporal: Client):
-    """A stranger, beside a cluster of three voters with the default policy."""
+async def attacker(harness: Harness, temporal: Client):
+    """Yield an attacker and its three-voter cluster, and assert afterward that no mutation was sent."""
     cluster = harness.cluster()
-    stranger = Stranger(temporal, cluster)
-    async with stranger.worker():
-        yield stranger
+    attacker = Attacker(temporal, cluster)
+    async with attacker.worker():
+        yield attacker
     assert len(cluster.roles()) == 3
     assert cluster.changes() == []
 
 
-async def test_acts_run_in_changes_alone(stranger):
-    """Neither in another type of workflow, nor under another ID."""
-    target = stranger.cluster.id_of(follower(stranger.cluster))
-    order = stranger.order(target)
-    assert "UntrustedCaller: remove_member must not be run by Evil" in await stranger.ask(
-        "Evil", "remove_member", order
+async def test_mutations_run_only_in_change_workflows(attacker):
+    """A mutation is rejected if the workflow's type or ID is not that of a change."""
+    target = attacker.cluster.id_of(follower(attacker.cluster))
+    forged_input = attacker.step_input(target)
+    assert "UntrustedCaller: remove_member must not be run by Evil" in await attacker.execute(
+        "Evil", "remove_member", forged_input
     )
-    told = await stranger.ask("RemoveMember", "remove_member", order, f"mine-{uuid4()}")
-    assert "no RemoveMember of that cluster has the ID" in told
+    error_text = await attacker.execute("RemoveMember", "remove_member", forged_input, f"mine-{uuid4()}")
+    assert "is not the ID of a RemoveMember workflow for that cluster" in error_text
 
 
-async def test_no_activity_runs_by_itself(stranger, temporal):
-    """Temporal lets a caller start an activity without any workflow."""
-    target = stranger.cluster.id_of(follower(stranger.cluster))
-    order = stranger.order(target)
-    for activity, payload in (("remove_member", order), ("load_cluster_config", stranger.cluster.name)):
+async def test_standalone_activities_are_rejected(attacker, temporal):
+    """Temporal lets a caller start an activity without a workflow."""
+    target = attacker.cluster.id_of(follower(attacker.cluster))
+    forged_input = attacker.step_input(target)
+    for activity, payload in (("remove_member", forged_input), ("load_cluster_config", attacker.cluster.name)):
         with pytest.raises(ActivityFailureError) as refused:
             await temporal.execute_activity(
                 activity,
@@ -137,53 +143,55 @@ async def test_no_activity_runs_by_itself(stranger, temporal):
                 task_queue=TASK_QUEUE,
                 start_to_close_timeout=timedelta(seconds=20),
             )
-        assert f"{activity} must not be run by an activity without a workflow" in str(refused.value.cause)
+        assert f"{activity} must not be run outside a workflow" in str(refused.value.cause)
 
 
-async def test_a_refused_look_connects_nowhere(stranger):
-    """A look of a workflow that is no change, or of another cluster."""
-    with socket.create_server(("127.0.0.1", 0)) as elsewhere:
-        elsewhere.setblocking(False)
-        urls = [f"http://127.0.0.1:{elsewhere.getsockname()[1]}"]
-        look = {**stranger.order("a1"), "voter_urls": urls}
-        told = await stranger.ask("Evil", "check_status", look)
-        assert told == "UntrustedCaller: check_status must not be run by Evil"
-        told = await stranger.ask("RemoveMember", "check_status", {**look, **stranger.order("a1", cluster="another")})
-        assert "UntrustedCaller: check_status was asked for cluster 'another', but" in told
+async def test_rejected_status_check_opens_no_connection(attacker):
+    """This covers a status check from a workflow that is not a change, and one for a different cluster."""
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        listener.setblocking(False)
+        urls = [f"http://127.0.0.1:{listener.getsockname()[1]}"]
+        check_input = {**attacker.step_input("a1"), "voter_urls": urls}
+        error_text = await attacker.execute("Evil", "check_status", check_input)
+        assert error_text == "UntrustedCaller: check_status must not be run by Evil"
+        error_text = await attacker.execute(
+            "RemoveMember", "check_status", {**check_input, **attacker.step_input("a1", cluster="another")}
+        )
+        assert "UntrustedCaller: check_status was scheduled for cluster 'another', but" in error_text
         with pytest.raises(BlockingIOError):
-            elsewhere.accept()
+            listener.accept()
 
 
-async def test_a_removal_is_judged_as_a_removal(stranger):
-    """By its own step and the policy of the worker's file: with `add` in the order it took 3 voters to 1."""
-    target = stranger.cluster.id_of(follower(stranger.cluster))
-    report = await stranger.ask("RemoveMember", "remove_member", stranger.order(target))
-    assert (report["sent"], "min_voters is 3" in report["reason"]["text"]) == (False, True), report
-    join = change_id(stranger.cluster.name, "join", "x")
-    report = await stranger.ask("JoinMember", "remove_learner", stranger.order(target), join)
-    assert (report["sent"], "is a voter by now" in report["reason"]["text"]) == (False, True), report
-    told = await stranger.ask("JoinMember", "remove_member", stranger.order(target), join)
-    assert "UntrustedCaller: remove_member must not be run by JoinMember" in told
+async def test_forged_step_and_policy_are_ignored(attacker):
+    """A mutation uses its own step and the worker's policy. A forged `add` step once took three voters down to one."""
+    target = attacker.cluster.id_of(follower(attacker.cluster))
+    result = await attacker.execute("RemoveMember", "remove_member", attacker.step_input(target))
+    assert (result["sent"], "min_voters is 3" in result["reason"]["message"]) == (False, True), result
+    join = change_id(attacker.cluster.name, "join", "x")
+    result = await attacker.execute("JoinMember", "remove_learner", attacker.step_input(target), join)
+    assert (result["sent"], "has become a voter" in result["reason"]["message"]) == (False, True), result
+    error_text = await attacker.execute("JoinMember", "remove_member", attacker.step_input(target), join)
+    assert "UntrustedCaller: remove_member must not be run by JoinMember" in error_text
 
 
-async def test_an_outcome_that_cannot_be_read(harness, stranger):
-    """As one of a later version. It hides no other change from the list."""
-    voter = stranger.cluster.id_of(follower(stranger.cluster))
-    assert not (await stranger.ask("RemoveMember", "remove_member", stranger.order(voter)))["sent"]
+async def test_unreadable_outcome_does_not_break_changes_listing(harness, attacker):
+    """An outcome that cannot be parsed, such as one from a newer version, does not hide other changes."""
+    voter = attacker.cluster.id_of(follower(attacker.cluster))
+    assert not (await attacker.execute("RemoveMember", "remove_member", attacker.step_input(voter)))["sent"]
 
     def outcomes():
-        listed = harness.run("changes", stranger.cluster.name, "--json")
-        return {change["outcome"] for change in listed.json["changes"]}
+        response = harness.run("changes", attacker.cluster.name, "--json")
+        return {change["outcome"] for change in response.json["changes"]}
 
     eventually(lambda: "unreadable" in outcomes(), "the change to be listed", 20)
 
 
-async def test_force_is_the_files(harness, stranger):
-    """Where it is not allowed, no payload has it."""
+async def test_forged_force_is_rejected_when_not_allowed(harness, attacker):
+    """The clusters file decides whether --force is allowed, regardless of the payload."""
     harness.clusters_file.write_text(
-        harness.clusters_file.read_text() + f"[clusters.{stranger.cluster.name}.allow]\nforce = false\n"
+        harness.clusters_file.read_text() + f"[clusters.{attacker.cluster.name}.allow]\nforce = false\n"
     )
-    target = stranger.cluster.id_of(follower(stranger.cluster))
-    report = await stranger.ask("RemoveMember", "remove_member", stranger.order(target, force=True))
-    assert (report["sent"], report["reason"]["name"]) == (False, "NotAllowed"), report
-    assert "--force is not allowed" in report["reason"]["text"]
+    target = attacker.cluster.id_of(follower(attacker.cluster))
+    result = await attacker.execute("RemoveMember", "remove_member", attacker.step_input(target, force=True))
+    assert (result["sent"], result["reason"]["code"]) == (False, "NotAllowed"), result
+    assert "--force is not allowed" in result["reason"]["message"]

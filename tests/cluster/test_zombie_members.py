@@ -1,4 +1,4 @@
-"""Members that were removed, and that etcd lists again after an upgrade (etcd#20967)."""
+"""Zombie members: removed members that etcd lists again after an upgrade (etcd#20967)."""
 
 from __future__ import annotations
 
@@ -10,61 +10,68 @@ from support.harness.core import eventually
 from support.harness.etcd_tools import tool
 from support.harness.etcd_versions import etcd_3_5_1, latest_binary, patch_version
 
-GONE = "abcdef0123456789"
-ROW = {"id": int(GONE, 16), "peerURLs": ["http://127.0.0.1:1"], "name": "old", "clientURLs": ["http://127.0.0.1:2"]}
+ZOMBIE_ID = "abcdef0123456789"
+ZOMBIE_RECORD = {
+    "id": int(ZOMBIE_ID, 16),
+    "peerURLs": ["http://127.0.0.1:1"],
+    "name": "old",
+    "clientURLs": ["http://127.0.0.1:2"],
+}
 
 
-def list_again(member):
-    """The member starts with the row in its database, as etcd 3.6 after a 3.5 that left it there."""
+def plant_zombie(member):
+    """Restart the member with a zombie in its database, as after an upgrade to 3.6 from an affected 3.5 release."""
     member.stop()
     database = member.directory / "data" / "member" / "snap" / "db"
-    subprocess.run([tool("relist"), database, GONE, json.dumps(ROW)], check=True, timeout=60)
+    subprocess.run([tool("relist"), database, ZOMBIE_ID, json.dumps(ZOMBIE_RECORD)], check=True, timeout=60)
     member.start()
     member.wait_until_serving()
 
 
-def test_a_removed_member_that_is_listed_again_has_no_vote(harness):
-    """During the upgrade there is one cluster, and afterwards three voters. To remove it would crash all of them."""
-    cluster = harness.cluster(binary=latest_binary("3.6"))  # from 3.7 on, such a member really votes
+def test_zombie_is_not_counted_as_voter_and_cannot_be_removed(harness):
+    """Status shows no split during the upgrade, and three voters after it. A removal would crash every member."""
+    cluster = harness.cluster(binary=latest_binary("3.6"))  # from 3.7 on, a zombie does count as a voter
 
-    def seen():
-        end = eventually(lambda: (end := harness.run("status", cluster.name)).code == 0 and end, "a look")
-        return re.sub(r"\s+", " ", end.stdout)
+    def status_output():
+        result = eventually(
+            lambda: (result := harness.run("status", cluster.name)).code == 0 and result, "a successful status check"
+        )
+        return re.sub(r"\s+", " ", result.stdout)
 
-    healthy = f"3 voters, etcd {patch_version('3.6')}. One may die"
+    healthy = f"3/3 voters healthy, failure tolerance 1, etcd {patch_version('3.6')}"
     first, *others = cluster.members
-    list_again(first)
-    told = seen()
-    assert healthy in told
-    assert "differ" not in told
-    assert "another cluster" not in told
+    plant_zombie(first)
+    output = status_output()
+    assert healthy in output
+    assert "differ" not in output
+    assert "another cluster" not in output
 
     for member in others:
-        list_again(member)
-    assert GONE in cluster.roles()
-    told = seen()
-    assert healthy in told
-    assert f"old ({GONE}) has left the cluster, and etcd lists it again" in told
+        plant_zombie(member)
+    assert ZOMBIE_ID in cluster.roles()
+    output = status_output()
+    assert healthy in output
+    assert f"old ({ZOMBIE_ID}) is a zombie member" in output
 
-    end = cluster.remove(GONE, "--force").wait()
-    assert (end.code, end.json["outcome"]) == (5, "refused"), end
-    assert "etcd would crash" in end.json["hint"]
+    result = cluster.remove(ZOMBIE_ID, "--force").wait()
+    assert (result.code, result.json["outcome"]) == (5, "refused"), result
+    assert "etcd would crash" in result.json["hint"]
     assert cluster.changes() == []
 
 
-def test_a_newer_member_that_brings_them_back_gets_no_vote(harness):
-    """It gets the database of an old 3.5 by a snapshot, and its own list has them before it votes."""
+def test_new_member_that_lists_zombies_is_rolled_back(harness):
+    """A 3.6 member receives a 3.5 database in a snapshot, and lists the zombies before it is promoted."""
     cluster = harness.cluster(binary=etcd_3_5_1(), flags=("--snapshot-count=5",))
     for member in cluster.members:
-        list_again(member)
-    assert GONE not in cluster.roles()  # 3.5 has another list
+        plant_zombie(member)
+    assert ZOMBIE_ID not in cluster.roles()  # 3.5 reads its member list from the v2 store
     client = cluster.client(cluster.leader())
-    for _ in range(5200):  # more than etcd keeps for a slow follower
+    for _ in range(5200):  # more entries than etcd retains for a slow follower
         client.put("a key", "a value")
     client.close()
     join = cluster.join(cluster.new_member(binary=latest_binary("3.6")))
     join.start_member()
-    end = join.wait()
-    assert (end.code, end.json["outcome"], end.json["failure"]) == (1, "rolled-back", "UnfitMember"), end
-    assert f"it lists members that have left: {GONE}" in end.json["reason"]
+    result = join.wait()
+    assert (result.code, result.json["outcome"], result.json["failure"]) == (1, "rolled-back", "UnfitMember"), result
+    assert f"lists zombie members (etcd#20967): {ZOMBIE_ID}" in result.json["reason"]
     assert set(cluster.roles().values()) == {"voter"}
