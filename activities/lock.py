@@ -30,7 +30,8 @@ _MAX_HEARTBEAT_INTERVAL = 20.0
 # How many seconds a lock may outlive its grace period before it is terminated.
 _GRACE_PERIOD_MARGIN = 5.0
 
-_QUEUED = SyncProgress("queued for the cluster lock", code=Code.QUEUED)
+# The same text as the workflow's own reason, so that the CLI can tell that this heartbeat adds nothing to it.
+_QUEUED = SyncProgress("waiting for the cluster lock", code=Code.QUEUED)
 _IN_GRACE_PERIOD = SyncProgress(
     "the previous lock holder ended abruptly, and its last request may still reach etcd", code=Code.LOCK_GRACE_PERIOD
 )

@@ -1,53 +1,59 @@
-"""Each promise of memberflow, once: by the command line, on real etcd and Temporal."""
+"""One end-to-end test for each guarantee of memberflow, through the CLI, on real etcd and Temporal."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
 from pathlib import Path
 
+from memberflow.membership.codes import Code
 from memberflow.messages.ids import change_id, lock_id
-from support.checks.histories import history
+from support.checks.histories import history, scheduled_activities
 from support.checks.postconditions import Baseline, no_overlap
 from support.harness.auth import PASSWORD, enable_auth
 from support.harness.core import LOOSE, assert_exits_cleanly, dead_follower, eventually, once
 from support.harness.relay import Fault
 
-WRONG = "wrong-horse-battery-staple"
+WRONG_PASSWORD = "wrong-horse-battery-staple"
 
 
-def test_a_change_that_took_effect_is_a_success(harness):
-    """The answer to the promote is lost. A client that tries again blindly fails for ever."""
+def test_change_that_took_effect_succeeds(harness):
+    """The response to MemberPromote is lost. A client that retried blindly would fail forever."""
     cluster = harness.cluster()
-    before = Baseline(cluster)
+    baseline = Baseline(cluster)
     cluster.inject(Fault("MemberPromote", "lose"))
     join = cluster.join(cluster.new_member())
     join.start_member()
-    end = join.wait()
-    assert (end.code, end.json["outcome"], end.json["verified"]) == (0, "promoted", True), end
-    assert "the answer to promote was lost" in " ".join(end.json["warnings"])
+    result = join.wait()
+    assert (result.code, result.json["outcome"], result.json["verified"]) == (0, "promoted", True), result
+    assert Code.RESPONSE_LOST in result.json["warning_codes"]
+    assert "no response to MemberPromote" in " ".join(result.json["warnings"])
+    name, activities = join.new.name, scheduled_activities(harness.executions.history(cluster.workflow_id(join.new)))
+    promotion = activities.index(("promote_learner", f"Promote {name} (attempt 1)"))
+    status_check = ("check_status", f"No response to MemberPromote: checking whether {name} is a voter")
+    assert activities[promotion + 1] == status_check, activities
     assert cluster.counts() == (1, 1, 0)
-    before.assert_joined(join.new)
+    baseline.assert_joined(join.new)
 
 
-def test_one_change_of_a_cluster_runs_at_a_time(harness):
-    """Two joins at once: neither fails because of the other, and etcd never sees two changes at once."""
+def test_one_change_runs_at_a_time_per_cluster(harness):
+    """Two concurrent joins both succeed, and their requests never overlap in etcd."""
     cluster = harness.cluster()
     joins = [cluster.join(cluster.new_member()) for _ in range(2)]
     waiting = list(joins)
     while waiting:
-        ready = eventually(lambda: next((j for j in waiting if j.env_file.exists()), None), "the next handover", 60)
+        ready = eventually(lambda: next((j for j in waiting if j.env_file.exists()), None), "the next env file", 60)
         waiting.remove(ready)
         ready.start_member()
         ready.wait_for_exit()
     assert [join.wait().code for join in joins] == [0, 0]
-    # For 5 s after a join etcd may answer `unhealthy cluster` to the next add, without proposing it.
-    applied = [call.method for call in cluster.changes() if call.code != "UNAVAILABLE"]
+    # For 5 s after a join etcd may reject the next add with `unhealthy cluster`, without proposing it.
+    applied = [request.method for request in cluster.changes() if request.code != "UNAVAILABLE"]
     assert applied == ["MemberAdd", "MemberPromote"] * 2
     assert no_overlap(cluster.changes())
 
 
-def test_every_change_resumes(harness):
-    """The worker is killed as it adds the learner, Temporal restarts, and the leader dies as it gets the promote."""
+def test_change_resumes_after_crashes(harness):
+    """The worker is killed during the add, Temporal restarts, and the leader dies when it receives MemberPromote."""
     cluster = harness.cluster(fresh=True)
 
     def kill_worker() -> None:
@@ -62,67 +68,72 @@ def test_every_change_resumes(harness):
     leader = cluster.leader()
     cluster.relays[leader.name].inject(Fault("MemberPromote", "pass", on_request=leader.kill))
     join.start_member()
-    end = join.wait()
-    assert (end.code, end.json["outcome"]) == (0, "promoted"), end
+    result = join.wait()
+    assert (result.code, result.json["outcome"]) == (0, "promoted"), result
     assert leader.process.exit_code() is not None
-    assert [call.code for call in cluster.sent("MemberAdd")] == ["OK"]
-    assert [call.code for call in cluster.sent("MemberPromote")].count("OK") == 1
+    assert [request.code for request in cluster.sent("MemberAdd")] == ["OK"]
+    assert [request.code for request in cluster.sent("MemberPromote")].count("OK") == 1
     assert not cluster.sent("MemberRemove")
 
 
-def test_the_quorum_is_never_put_at_risk(harness):
-    """One voter of three is dead. Without another one nothing could be written, also by force."""
+def test_quorum_is_never_put_at_risk(harness):
+    """With one of three voters down, removing another would lose quorum. Even --force is refused."""
     cluster = harness.cluster(fresh=True)
     dead = dead_follower(cluster)
     dead.kill()
     alive = next(m for m in cluster.members if m is not dead and m is not cluster.leader())
-    for more in ((), ("--force",)):
-        end = cluster.remove(alive.name, *more).wait()
-        assert (end.code, end.json["outcome"]) == (5, "refused"), end
-    assert "the cluster would lose its quorum" in end.json["reason"]
+    for flags in ((), ("--force",)):
+        result = cluster.remove(alive.name, *flags).wait()
+        assert (result.code, result.json["outcome"]) == (5, "refused"), result
+    assert "the cluster would lose quorum" in result.json["reason"]
     assert not cluster.changes()
 
 
-def test_an_unfinished_join_leaves_nothing_behind(harness):
-    """Its learner is removed, and ends."""
+def test_cancelled_join_leaves_nothing_behind(harness):
+    """The learner is removed, and its process exits."""
     cluster = harness.cluster()
-    before = cluster.roles()
+    baseline = cluster.roles()
     cluster.inject(Fault("MemberPromote", "refuse", times=None))
     join = cluster.join(cluster.new_member())
     join.start_member()
-    eventually(lambda: harness.stage(cluster.workflow_id(join.new)) == "promote", "the join to be nearly done")
+    eventually(lambda: harness.stage(cluster.workflow_id(join.new)) == "promote", "the promote stage")
     assert harness.run("cancel", cluster.name, join.new.name).code == 0
-    end = join.wait()
-    assert (end.code, end.json["outcome"]) == (1, "cancelled"), end
-    assert cluster.roles() == before
+    result = join.wait()
+    assert (result.code, result.json["outcome"]) == (1, "cancelled"), result
+    assert cluster.roles() == baseline
     assert_exits_cleanly(join.new)
 
 
-def test_a_person_sees_what_a_change_waits_for(harness):
-    """Both the change that runs and the change behind it, and the next step."""
+def test_operator_can_see_what_a_change_is_waiting_for(harness):
+    """The output shows the running change, the queued change, and the next step."""
     cluster = harness.cluster()
     first, second = (cluster.join(cluster.new_member()) for _ in range(2))
-    eventually(lambda: first.env_file.exists() or second.env_file.exists(), "the first handover")
-    runs, waits = (first, second) if first.env_file.exists() else (second, first)
-    eventually(lambda: "its turn behind" in harness.waiting_for(cluster.workflow_id(waits.new)), "the other to wait")
-    told = harness.run("status", cluster.name).stdout
-    assert f"Running: {runs.new.name} joins {cluster.name}: 2/4 starts" in told, told
-    assert f"Waiting: {waits.new.name} joins {cluster.name}" in told, told
-    assert f"{runs.env_file} has the values for its first start" in runs.command.stderr_so_far()
-    for join in (waits, runs):
+    eventually(lambda: first.env_file.exists() or second.env_file.exists(), "the first env file")
+    running, queued = (first, second) if first.env_file.exists() else (second, first)
+    eventually(
+        lambda: "queued behind" in harness.waiting_for(cluster.workflow_id(queued.new)), "the other join to queue"
+    )
+    assert Code.QUEUED in harness.wait_codes(cluster.workflow_id(queued.new))
+    output = harness.run("status", cluster.name).stdout
+    assert (
+        f"running  Add {running.new.name} to {cluster.name}: [2/4] Waiting for {running.new.name} to start" in output
+    ), output
+    assert f"queued   Add {queued.new.name} to {cluster.name}" in output, output
+    assert f"Wrote {running.env_file}. Start etcd on the new machine" in running.command.stderr_so_far()
+    for join in (queued, running):
         assert harness.run("cancel", cluster.name, join.new.name).code == 0
 
 
-def test_secrets_stay_with_the_worker(harness, tmp_path):
-    """Through a wrong password, its correction, a join, a removal, and everything that can be asked meanwhile."""
+def test_secrets_stay_on_the_worker(harness, tmp_path):
+    """No password leaks through a failed login, a join, a removal, or any command that inspects them."""
     cluster = harness.cluster(fresh=True)
     enable_auth(cluster)
     secret = tmp_path / "password"
     cluster.access = {"username": "root", "password_file": str(secret)}
     cluster.policy = LOOSE
-    secret.write_text(WRONG)
+    secret.write_text(WRONG_PASSWORD)
     new = cluster.new_member()
-    # Without TLS a token goes to configured endpoints alone, and this etcd answers no status without one.
+    # Without TLS, the token is sent only to configured endpoints, and this etcd requires it for Status.
     cluster.extra_endpoints = [new.advertised]
     refused = cluster.join(new).wait()
     assert (refused.code, "authentication failed" in refused.json["reason"]) == (5, True), refused
@@ -133,23 +144,27 @@ def test_secrets_stay_with_the_worker(harness, tmp_path):
     assert (promoted.code, promoted.json["outcome"]) == (0, "promoted"), promoted
     removed = cluster.remove(new.name).wait()
     assert (removed.code, removed.json["outcome"]) == (0, "removed"), removed
-    asked = [harness.run("status", cluster.name), harness.run("doctor"), harness.run("changes", cluster.name, "--json")]
+    inspections = [
+        harness.run("status", cluster.name),
+        harness.run("doctor"),
+        harness.run("changes", cluster.name, "--json"),
+    ]
     ids = [change_id(cluster.name, operation, new.name) for operation in ("join", "remove")]
     ids.append(lock_id(cluster.name))
-    said = [end.stdout + end.stderr for end in (refused, promoted, removed, *asked)]
-    kept = [text for workflow_id in ids for text in history(harness, workflow_id)]
-    logged = harness.worker.process.log.read_text()
-    assert new.name in " ".join(said)
-    assert any(new.name in text for text in kept)
-    assert new.name in logged
-    for place in (*said, *kept, logged, *files(harness.directory / cluster.name)):
-        assert PASSWORD not in place
-        assert WRONG not in place
+    outputs = [result.stdout + result.stderr for result in (refused, promoted, removed, *inspections)]
+    histories = [text for workflow_id in ids for text in history(harness, workflow_id)]
+    worker_log = harness.worker.process.log.read_text()
+    assert new.name in " ".join(outputs)
+    assert any(new.name in text for text in histories)
+    assert new.name in worker_log
+    for text in (*outputs, *histories, worker_log, *member_files(harness.directory / cluster.name)):
+        assert PASSWORD not in text
+        assert WRONG_PASSWORD not in text
 
 
-def files(folder: Path) -> Iterator[str]:
-    """What was written for the members: their logs, the handover."""
-    for path in folder.rglob("*.log"):
+def member_files(directory: Path) -> Iterator[str]:
+    """Yield the contents of the members' logs and env files."""
+    for path in directory.rglob("*.log"):
         yield path.read_text(errors="replace")
-    for path in folder.glob("*.env"):
+    for path in directory.glob("*.env"):
         yield path.read_text()

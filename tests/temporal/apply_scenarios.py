@@ -44,7 +44,7 @@ def voters(scenario: Scenario) -> set[str]:
 
 def new_member_names(outcome: Outcome) -> list[str]:
     """Return the names of the new members, in the order in which they joined."""
-    return [change.split()[0] for change in outcome.changes]
+    return [change.split()[-1] for change in outcome.changes]
 
 
 async def wait_for_child(apply: Apply, member: str) -> str:

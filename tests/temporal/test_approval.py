@@ -1,52 +1,56 @@
-"""A join that waits for a go-ahead before its promote, since another client may promote its member: kubeadm does."""
+"""
+A join that waits for approval before its promotion, because another client, such as kubeadm, may do the promoting.
+"""
 
 from __future__ import annotations
 
 import asyncio
 
+from memberflow.membership.codes import Code
 from memberflow.messages.requests import JoinRequest
 from support.fake_etcd.scenarios import Scenario, assert_cancelled, until, url, view
 
 
-async def held_join(made: Scenario):
-    """Its member has caught up."""
-    made.auto_start_learner()
-    request = JoinRequest(cluster=made.name, name="etcd-9", peer_urls=(url("etcd-9"),), hold_before="promote")
-    join = await made.start(request)
+async def held_join(scenario: Scenario):
+    """Start a join, and return it once its learner has caught up and it is waiting for approval."""
+    scenario.auto_start_learner()
+    request = JoinRequest(cluster=scenario.name, name="etcd-9", peer_urls=(url("etcd-9"),), hold_before="promote")
+    join = await scenario.start(request)
 
     async def is_held() -> bool:
-        seen = await view(join)
-        return seen.held and f"`memberflow resume {made.name} etcd-9`" in seen.waiting_for
+        current = await view(join)
+        is_waiting = current.held and current.wait_code == Code.AWAITING_APPROVAL
+        return is_waiting and f"`memberflow resume {scenario.name} etcd-9`" in current.waiting_for
 
-    await until(is_held, "the hold")
+    await until(is_held, "the join to wait for approval")
     return join
 
 
-async def test_its_time_does_not_run(make_scenario):
-    """A person may come hours later."""
-    made = make_scenario(3, change_timeout="4s")
-    join = await held_join(made)
-    await asyncio.sleep(5)  # longer than it may take
-    assert made.applied == ["add"]
+async def test_change_timeout_is_suspended_while_waiting_for_approval(make_scenario):
+    """The approval may come hours later."""
+    scenario = make_scenario(3, change_timeout="4s")
+    join = await held_join(scenario)
+    await asyncio.sleep(5)  # longer than change_timeout
+    assert scenario.applied == ["add"]
     await join.signal("resume", "alice")
     assert (await join.result()).outcome == "promoted"
 
 
-async def test_another_client_promotes_its_member(make_scenario):
-    """The join ends well, and sends no promote."""
-    made = make_scenario(3)
-    join = await held_join(made)
-    made.cluster.promote(made.added().id)
+async def test_join_succeeds_if_another_client_promotes_the_learner(make_scenario):
+    """The join sends no MemberPromote of its own."""
+    scenario = make_scenario(3)
+    join = await held_join(scenario)
+    scenario.cluster.promote(scenario.added().id)
     await join.signal("resume")
-    end = await join.result()
-    assert (end.outcome, end.verified, end.attempts) == ("promoted", True, {"add": 1})
-    assert "the member was promoted, but not by this change" in end.warnings
+    outcome = await join.result()
+    assert (outcome.outcome, outcome.verified, outcome.attempts) == ("promoted", True, {"add": 1})
+    assert Code.DONE_BY_OTHERS in outcome.warning_codes
+    assert "etcd-9 was promoted, but not by this change" in outcome.warnings
 
 
-async def test_a_cancel_takes_its_member_back(make_scenario):
-    """As at any other time before the promote."""
-    made = make_scenario(3)
-    join = await held_join(made)
+async def test_cancel_while_waiting_for_approval_rolls_back(make_scenario):
+    scenario = make_scenario(3)
+    join = await held_join(scenario)
     await join.cancel()
     await assert_cancelled(join)
-    assert made.applied == ["add", "remove"]
+    assert scenario.applied == ["add", "remove"]

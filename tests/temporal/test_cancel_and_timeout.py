@@ -1,4 +1,4 @@
-"""A change whose time ends, or that is cancelled, at an awkward moment."""
+"""Changes that time out or are cancelled at an awkward moment."""
 
 from __future__ import annotations
 
@@ -27,99 +27,99 @@ from support.fake_etcd.scenarios import (
 )
 
 
-async def refused_removal(made: Scenario, *dead: str) -> WorkflowHandle[Any, Outcome]:
-    """The removal of etcd-5, once a call of it was refused, with these members down."""
+async def failing_removal(scenario: Scenario, *dead: str) -> WorkflowHandle[Any, Outcome]:
+    """Kill the `dead` members, start the removal of etcd-5, and return it once a request has failed."""
     for name in dead:
-        made.cluster.kill(made.member(name).id)
-    removal = await made.start(RemoveRequest(cluster=made.name, member="etcd-5"))
+        scenario.cluster.kill(scenario.member(name).id)
+    removal = await scenario.start(RemoveRequest(cluster=scenario.name, member="etcd-5"))
 
-    async def was_refused():
+    async def has_sent():
         return (await view(removal)).attempts
 
-    await until(was_refused, "a refused removal")
+    await until(has_sent, "a failed MemberRemove")
     return removal
 
 
-async def test_a_member_that_lives_again_is_asked_again(make_scenario):
-    """Once a look shows that it is still there."""
-    made = make_scenario(5, (FakeFault("remove", None, "connection refused"),))
-    removal = await refused_removal(made, "etcd-4", "etcd-5")
-    made.cluster.revive(made.member("etcd-5").id)
-    error, _ = await failure(removal)
-    assert (error, made.applied) == ("QuorumAtRisk", [])
+async def test_revived_member_is_contacted_again(make_scenario):
+    """It is no longer avoided once a status check shows that it is still a member."""
+    scenario = make_scenario(5, (FakeFault("remove", None, "connection refused"),))
+    removal = await failing_removal(scenario, "etcd-4", "etcd-5")
+    scenario.cluster.revive(scenario.member("etcd-5").id)
+    code, _ = await failure(removal)
+    assert (code, scenario.applied) == ("QuorumAtRisk", [])
 
 
-async def test_a_clock_rang_while_the_promote_was_unknown(make_scenario):
-    """The join of a replacement is in, so it took no longer than it may; the removal goes on."""
-    made = make_scenario(3, **LOOSE, change_timeout="4s")
-    made.auto_start_learner()
-    promote = made.etcd.promote
+async def test_replacement_continues_if_timeout_expires_while_promotion_is_in_doubt(make_scenario):
+    """The promotion took effect in time, so the removal follows."""
+    scenario = make_scenario(3, **LOOSE, change_timeout="4s")
+    scenario.auto_start_learner()
+    promote = scenario.etcd.promote
 
-    def lost(*args):
+    def promote_and_lose_response(*args):
         promote(*args)
-        made.etcd.unreachable.set()
+        scenario.etcd.unreachable.set()
         raise EtcdError(Kind.DeadlineExceeded, "Deadline Exceeded", "DEADLINE_EXCEEDED")
 
-    made.etcd.promote = lost
-    replace = await made.replace()
-    await asyncio.to_thread(made.etcd.unreachable.wait)
-    await asyncio.sleep(5)  # longer than it may take
-    made.etcd.unreachable.clear()
-    assert (await replace.result()).outcome == "replaced"
-    assert made.applied == ["add", "promote", "remove"]
+    scenario.etcd.promote = promote_and_lose_response
+    replacement = await scenario.replace()
+    await asyncio.to_thread(scenario.etcd.unreachable.wait)
+    await asyncio.sleep(5)  # longer than change_timeout
+    scenario.etcd.unreachable.clear()
+    assert (await replacement.result()).outcome == "replaced"
+    assert scenario.applied == ["add", "promote", "remove"]
 
 
-async def test_an_add_that_no_look_has_shown_yet(make_scenario):
-    """The cluster is out of sight after the answer. Its learner belongs to the join all the same, and goes with it."""
-    made = make_scenario(3, (FakeFault("add_learner", 1, "connection refused"),))
+async def test_learner_is_rolled_back_if_cluster_was_unreachable_after_the_add(make_scenario):
+    """No status check showed the learner right after the response, but it still belongs to the join."""
+    scenario = make_scenario(3, (FakeFault("add_learner", 1, "connection refused"),))
 
-    def hide(_: FakeMember) -> None:
-        made.etcd.unreachable.set()
-        Timer(3, made.etcd.unreachable.clear).start()
+    def become_unreachable(_: FakeMember) -> None:
+        scenario.etcd.unreachable.set()
+        Timer(3, scenario.etcd.unreachable.clear).start()
 
-    made.cluster.on_added = hide
-    join = await waiting_join(made)
+    scenario.cluster.on_added = become_unreachable
+    join = await waiting_join(scenario)
     await join.cancel()
     await assert_cancelled(join)
-    assert made.applied == ["add", "remove"]
+    assert scenario.applied == ["add", "remove"]
 
 
-async def test_no_clock_runs_in_line(make_scenario):
-    """A change never fails because another one runs; what is left of its time runs when its turn has come."""
-    made = make_scenario(5, (FakeFault("remove", None, "connection refused"),), **LOOSE, change_timeout="6s")
-    down = [made.member(name) for name in ("etcd-4", "etcd-5")]
+async def test_change_timeout_is_suspended_while_queued(make_scenario):
+    """A change never fails because another one is running. Its remaining time counts once it has the lock again."""
+    scenario = make_scenario(5, (FakeFault("remove", None, "connection refused"),), **LOOSE, change_timeout="6s")
+    down = [scenario.member(name) for name in ("etcd-4", "etcd-5")]
     for member in down:
-        made.cluster.kill(member.id)
-    join = await made.join("etcd-6")
+        scenario.cluster.kill(member.id)
+    join = await scenario.join("etcd-6")
     await wait_for_stage(join, "add")
-    made.policies[made.name] = Policy(**LOOSE)  # for the changes after it
-    ahead = await made.start(RemoveRequest(cluster=made.name, member="etcd-5"))
-    await wait_for_stage(ahead, "remove")
-    made.cluster.revive(down[0].id)
+    scenario.policies[scenario.name] = Policy(**LOOSE)  # applies to later changes only
+    removal = await scenario.start(RemoveRequest(cluster=scenario.name, member="etcd-5"))
+    await wait_for_stage(removal, "remove")
+    scenario.cluster.revive(down[0].id)
 
-    async def waits_in_line():
+    async def join_is_queued():
         return await is_queued(join)
 
-    await until(waits_in_line, "the join to wait in line")
-    await asyncio.sleep(7)  # longer than it has left
-    assert await waits_in_line()
-    made.etcd._faults = ()
-    assert (await ahead.result()).outcome == "removed"
+    await until(join_is_queued, "the join to be queued")
+    await asyncio.sleep(7)  # longer than the rest of its change_timeout
+    assert await join_is_queued()
+    scenario.etcd._faults = ()
+    assert (await removal.result()).outcome == "removed"
     assert (await failure(join))[0] == "ChangeTimeout"
-    assert made.applied == ["remove", "add", "remove"]
+    assert scenario.applied == ["remove", "add", "remove"]
 
 
-async def test_somebody_promotes_what_a_cancelled_replacement_would_take_back(make_scenario):
-    """The old one is removed and the new one is in: it is replaced, whatever was asked for meanwhile."""
-    made = make_scenario(3, **LOOSE)
-    made.cluster.kill(made.member("etcd-3").id)
-    replace = await made.replace()
-    await wait_for_stage(replace, "sync")
-    new = made.added()
-    with made.cluster.lock:
-        made.cluster.start(new.id, "etcd-9")
-        new.match, new.is_learner = made.cluster.index, False
-    await replace.cancel()
-    assert (await replace.result()).outcome == "replaced"
-    assert (await replace.describe()).status is WorkflowExecutionStatus.COMPLETED
-    assert made.applied == ["remove", "add"]
+async def test_cancelled_replacement_succeeds_if_another_client_promoted_the_learner(make_scenario):
+    """The old member is gone and the new one is a voter, so the replacement is complete despite the cancellation."""
+    scenario = make_scenario(3, **LOOSE)
+    scenario.cluster.kill(scenario.member("etcd-3").id)
+    replacement = await scenario.replace()
+    await wait_for_stage(replacement, "sync")
+    learner = scenario.added()
+    with scenario.cluster.lock:
+        scenario.cluster.start(learner.id, "etcd-9")
+        learner.match, learner.is_learner = scenario.cluster.index, False
+    await replacement.cancel()
+    assert (await replacement.result()).outcome == "replaced"
+    assert (await replacement.describe()).status is WorkflowExecutionStatus.COMPLETED
+    assert scenario.applied == ["remove", "add"]

@@ -1,4 +1,4 @@
-"""The commands of Temporal's own command line in the documents are commands that it has."""
+"""Checks that the Temporal CLI commands in the documentation are valid."""
 
 from __future__ import annotations
 
@@ -15,30 +15,32 @@ ROOT = Path(__file__).parents[2]
 PAGES = [ROOT / "README.md", *sorted((ROOT / "docs").glob("*.md"))]
 
 
-def commands():
-    """In blocks for a shell, and in spans of code."""
+def documented_commands():
+    """Yield the page and the text of each command in a shell block or a code span."""
     for page in PAGES:
         text = page.read_text()
         blocks = "".join(re.findall(r"^```sh\n(.*?)^```", text, re.MULTILINE | re.DOTALL)).replace("\\\n", " ")
-        told = re.findall(r"^temporal .+$", blocks, re.MULTILINE) + re.findall(r"`(temporal [a-z][^`]+)`", text)
-        yield from ((page.name, command) for command in told)
+        page_commands = re.findall(r"^temporal .+$", blocks, re.MULTILINE) + re.findall(
+            r"`(temporal [a-z][^`]+)`", text
+        )
+        yield from ((page.name, command) for command in page_commands)
 
 
-def ask(*words):
+def run_temporal(*words):
     return subprocess.run([temporal_cli(), *words], capture_output=True, text=True, timeout=60, check=False)
 
 
-@pytest.mark.parametrize(("page", "command"), list(commands()))
-def test_every_command_of_temporal_exists_with_its_options(page, command, server):
-    """Temporal knows each word and each option. A query for its list is one that it can answer."""
+@pytest.mark.parametrize(("page", "command"), list(documented_commands()))
+def test_documented_command_and_its_options_exist(page, command, server):
+    """A visibility query must also be accepted by the server."""
     _, *words = shlex.split(command, comments=True)
     options = [word for word in words if re.match(r"--?[a-z]", word)]
-    names = words[: words.index(options[0])] if options else words
-    known = ask(*names, "--help").stdout
-    assert f"temporal {' '.join(names)} " in known
-    known += ask("options").stdout
+    subcommand = words[: words.index(options[0])] if options else words
+    help_text = run_temporal(*subcommand, "--help").stdout
+    assert f"temporal {' '.join(subcommand)} " in help_text
+    help_text += run_temporal("options").stdout
     for option in options:
-        assert re.search(rf"(?<![\w-]){re.escape(option)}(?![\w-])", known), f"{page}: {option}"
+        assert re.search(rf"(?<![\w-]){re.escape(option)}(?![\w-])", help_text), f"{page}: {option}"
     if "--query" in words:
-        listed = ask(*words, "--address", server.address)
-        assert listed.returncode == 0, listed.stderr
+        result = run_temporal(*words, "--address", server.address)
+        assert result.returncode == 0, result.stderr

@@ -1,4 +1,4 @@
-"""A change with which the workers can't go on, as after the return to an older version."""
+"""A change whose workflow task keeps failing, as it may after the workers are downgraded."""
 
 from __future__ import annotations
 
@@ -16,26 +16,25 @@ from support.fake_etcd.scenarios import until
 
 
 @workflow.defn(name="JoinMember", sandboxed=False)
-class OtherCode:
-    """Its error fails the workflow task, and Temporal tries that again for ever."""
+class IncompatibleJoin:
+    """Fails its workflow task, which Temporal retries forever."""
 
     @workflow.run
     async def run(self, request: dict[str, Any]) -> None:
-        """Never gets anywhere."""
-        raise RuntimeError("other code")
+        raise RuntimeError("incompatible workflow code")
 
 
-async def test_it_is_not_called_a_missing_worker(temporal):
-    """Whoever starts another worker of that kind would wait for ever."""
-    async with Worker(temporal, task_queue="old", workflows=[OtherCode]):
+async def test_failing_workflow_task_is_not_reported_as_a_missing_worker(temporal):
+    """Starting another worker of the same version would not help."""
+    async with Worker(temporal, task_queue="old", workflows=[IncompatibleJoin]):
         join = await temporal.start_workflow("JoinMember", {}, id=change_id("prod", "join", "old"), task_queue="old")
 
-        async def failing():
-            seen = await read_change_status(temporal, join)
-            return seen if seen.run.workflow_task_failing else None
+        async def failing_status():
+            status = await read_change_status(temporal, join)
+            return status if status.run.workflow_task_failing else None
 
-        seen = await until(failing, "the third attempt")
-        assert str(describe_progress(seen)).startswith("the join of old: the workers fail at its next step")
-        kept = cancel_pending_error(seen)
-        assert (kept.code, "Did a later version begin it?" in kept.hint) == (UNAVAILABLE, True)
+        status = await until(failing_status, "the third attempt of the workflow task")
+        assert str(describe_progress(status)).startswith("The join of old: the workflow task keeps failing")
+        error = cancel_pending_error(status)
+        assert (error.code, "if a newer version started this change" in error.hint) == (UNAVAILABLE, True)
         await join.terminate()

@@ -1,4 +1,4 @@
-"""A server with fairness: a burst of changes of one cluster holds up no other cluster."""
+"""Task queue fairness: a burst of changes to one cluster does not delay other clusters."""
 
 from __future__ import annotations
 
@@ -20,51 +20,58 @@ from support.fake_etcd.scenarios import Scenario, url
 from support.harness.dev_server import DevServer
 from worker import make_workers, running_workers
 
-BURST = 300
+BURST_SIZE = 300
 
 
-async def start_join(made: Scenario, name: str):
-    """As the command line does."""
-    request = JoinRequest(cluster=made.name, name=name, peer_urls=(url(name),))
-    handle, _ = await start(made.client, Settings("q", Path("none"), {}), request)
+async def start_join(scenario: Scenario, name: str):
+    """Start a join the way the CLI does."""
+    request = JoinRequest(cluster=scenario.name, name=name, peer_urls=(url(name),))
+    handle, _ = await start(scenario.client, Settings("q", Path("none"), {}), request)
     return handle
 
 
-async def refusal_of(join) -> str:
+async def failure_code(join) -> str | None:
+    """Wait for the join to end, and return its failure code, or None if it succeeded."""
     try:
         await join.result()
     except WorkflowFailureError as error:
         return error.cause.type
-    return ""
+    return None
 
 
-async def scheduled(join):
-    """How the activities of a change were scheduled."""
+async def scheduled_activities(join):
+    """Yield the attributes of each ActivityTaskScheduled event."""
     async for event in join.fetch_history_events():
         if event.HasField("activity_task_scheduled_event_attributes"):
             yield event.activity_task_scheduled_event_attributes
 
 
-async def test_a_burst_of_one_cluster_holds_up_no_other_cluster(tmp_path):
-    """A join that was asked for last is done before the burst has its answers. Without fairness it is last."""
+async def test_burst_on_one_cluster_does_not_delay_another(tmp_path):
+    """The join that was submitted last finishes before the burst does. Without fairness it would finish last."""
     server = DevServer(tmp_path, extra_args=FAIRNESS)
     client = await server.start(quiet_runtime())
     clusters = FakeClusters("q")
-    busy, calm = (
+    busy, quiet = (
         Scenario(
             client, "q", name, clusters.add(name, FakeCluster(3), Policy()), clusters.etcds[name], clusters.policies
         )
-        for name in ("busy", "calm")
+        for name in ("busy", "quiet")
     )
     clusters.allows["busy"] = Allow(operations=("remove",))
-    calm.auto_start_learner_as("etcd-9")
-    burst = await asyncio.gather(*(start_join(busy, f"etcd-{n}") for n in range(50, 50 + BURST)))
-    join = await start_join(calm, "etcd-9")
+    quiet.auto_start_learner_as("etcd-9")
+    burst = await asyncio.gather(*(start_join(busy, f"etcd-{n}") for n in range(50, 50 + BURST_SIZE)))
+    join = await start_join(quiet, "etcd-9")
     async with running_workers(make_workers(client, clusters, "q", ["q"])):
-        ends = [asyncio.create_task(refusal_of(each)) for each in burst]
+        refusals = [asyncio.create_task(failure_code(change)) for change in burst]
         assert (await join.result())["outcome"] == "promoted"
-        assert sum(end.done() for end in ends) < 0.8 * BURST
-        assert set(await asyncio.gather(*ends)) == {"NotAllowed"}
-    acts = [a.priority async for a in scheduled(join) if a.activity_type.name in ("add_learner", "promote_learner")]
-    assert [(key.priority_key, key.fairness_key) for key in acts] == [(MUTATION_PRIORITY, "calm")] * 2
+        assert sum(refusal.done() for refusal in refusals) < 0.8 * BURST_SIZE
+        assert set(await asyncio.gather(*refusals)) == {"NotAllowed"}
+    priorities = [
+        a.priority
+        async for a in scheduled_activities(join)
+        if a.activity_type.name in ("add_learner", "promote_learner")
+    ]
+    assert [(priority.priority_key, priority.fairness_key) for priority in priorities] == [
+        (MUTATION_PRIORITY, "quiet")
+    ] * 2
     await server.stop()

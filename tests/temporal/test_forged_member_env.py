@@ -1,4 +1,4 @@
-"""Answers of a stranger's worker: no made-up value reaches a shell, a unit or a file of another member."""
+"""Responses from an attacker's worker: no forged value reaches a shell, a systemd unit or another member's file."""
 
 from __future__ import annotations
 
@@ -23,99 +23,104 @@ from support.harness.command import Command
 
 
 @workflow.defn(name="JoinMember", sandboxed=False)
-class Forger:
-    """Has the ID and the type of a join, and gives out a handover of its own."""
+class ForgedJoin:
+    """Has the ID and the type of a join, and returns a forged member env."""
 
     initial_cluster = "x=$(reboot)"  # a shell would run the command in it
 
     @workflow.run
     async def run(self, request: dict[str, Any]) -> None:
-        """Never ends."""
         await workflow.wait_condition(lambda: False)
 
     @workflow.query
     def progress(self) -> ChangeView:
-        """Its learner is added."""
-        return ChangeView("etcd-4 joins", "sync", seconds={"add": 1.0})
+        """Claim that the learner has been added."""
+        return ChangeView("Add etcd-4", "sync", seconds={"add": 1.0})
 
     @workflow.query
     def member_env(self) -> dict[str, str]:
-        """For the member of the join."""
-        own = {"name": "etcd-4", "initial_advertise_peer_urls": url("etcd-4")}
-        return {**own, "initial_cluster": self.initial_cluster}
+        """Return a member env with the join's own member name and peer URL."""
+        member_fields = {"name": "etcd-4", "initial_advertise_peer_urls": url("etcd-4")}
+        return {**member_fields, "initial_cluster": self.initial_cluster}
 
 
 @workflow.defn(name="ApplyMembers", sandboxed=False)
 class ForgedApply:
-    """Has the ID and the type of an apply, and names a member that is in nobody's list."""
+    """Has the ID and the type of an apply, and names a member that is not in the list."""
 
-    named = ""
+    member_name = ""
 
     @workflow.run
     async def run(self, request: dict[str, Any]) -> None:
-        """Never ends."""
         await workflow.wait_condition(lambda: False)
 
     @workflow.query
     def progress(self) -> dict[str, Any]:
-        """The member is about to join."""
+        """Claim that the member is about to join."""
         step = {
             "operation": "join",
-            "member": self.named,
+            "member": self.member_name,
             "what": "x",
-            "workflow_id": f"memberflow:x:join:{self.named}",
+            "workflow_id": f"memberflow:x:join:{self.member_name}",
         }
-        return {"what": "x", "stage": "apply", "compared": True, "running": step, "left": [step]}
+        return {"summary": "x", "stage": "apply", "compared": True, "running": step, "left": [step]}
 
 
 @pytest.fixture
-async def forged(temporal, server):
-    """Runs commands where a stranger's worker answers for every change."""
+async def run_against_forger(temporal, server):
+    """Yield a function that runs a command, while an attacker's worker handles every change."""
     queue = f"q-{uuid4()}"
     env = {**clean_environment(), "TEMPORAL_ADDRESS": server.address, "MEMBERFLOW_TASK_QUEUE": queue}
-    async with Worker(temporal, task_queue=queue, workflows=[Forger, ForgedApply]):
+    async with Worker(temporal, task_queue=queue, workflows=[ForgedJoin, ForgedApply]):
         yield lambda *args: asyncio.to_thread(lambda: Command(env, *map(str, args)).wait(60))
 
 
-async def test_a_command_in_a_handover(forged, tmp_path):
-    """A shell or systemd would run it. So no command writes or prints it, in whatever form, and the error names it."""
+async def test_member_env_with_shell_command_is_rejected(run_against_forger, tmp_path):
+    """
+    A shell or systemd would execute it. No command writes or prints it in any format, and the error names the field.
+    """
     cluster, file = f"c-{uuid4()}", tmp_path / "join.env"
-    join = await forged("join", cluster, "etcd-4", "--peer-url", url("etcd-4"), "--env-file", file)
-    asked = [await forged("env", cluster, "etcd-4", *form) for form in ([], ["-o", "flags"], ["--json"])]
-    for end in (join, *asked):
-        assert (end.code, "(initial_cluster: " in end.stderr) == (1, True), end
-    assert [end.stdout for end in (join, *asked[:2])] == ["", "", ""]
-    assert asked[2].json.keys() == {"error", "hint", "code"}
+    join = await run_against_forger("join", cluster, "etcd-4", "--peer-url", url("etcd-4"), "--env-file", file)
+    env_results = [
+        await run_against_forger("env", cluster, "etcd-4", *output_args)
+        for output_args in ([], ["-o", "flags"], ["--json"])
+    ]
+    for result in (join, *env_results):
+        assert (result.code, "(initial_cluster: " in result.stderr) == (1, True), result
+    assert [result.stdout for result in (join, *env_results[:2])] == ["", "", ""]
+    assert env_results[2].json.keys() == {"error", "hint", "code"}
     assert list(tmp_path.iterdir()) == []
 
 
-async def test_a_plausible_handover_is_believed(temporal, forged, monkeypatch):
-    """Its member would join a cluster of the stranger's choice. Only the rights in the namespace are against that."""
-    monkeypatch.setattr(Forger, "initial_cluster", f"evil={url('evil')},etcd-4={url('etcd-4')}")
+async def test_plausible_forged_member_env_is_accepted(temporal, run_against_forger, monkeypatch):
+    """The member would join a cluster of the attacker's choice. Only the namespace's access control prevents that."""
+    monkeypatch.setattr(ForgedJoin, "initial_cluster", f"evil={url('evil')},etcd-4={url('etcd-4')}")
     cluster = f"c-{uuid4()}"
-    await forged("join", cluster, "etcd-4", "--peer-url", url("etcd-4"), "--no-wait")
-    given = await forged("env", cluster, "etcd-4", "--json")
-    assert given.json["ETCD_INITIAL_CLUSTER"] == Forger.initial_cluster
+    await run_against_forger("join", cluster, "etcd-4", "--peer-url", url("etcd-4"), "--no-wait")
+    result = await run_against_forger("env", cluster, "etcd-4", "--json")
+    assert result.json["ETCD_INITIAL_CLUSTER"] == ForgedJoin.initial_cluster
 
 
-@pytest.mark.parametrize("named", ["other", "../other"])
-async def test_an_apply_leaves_other_files_alone(temporal, forged, tmp_path, monkeypatch, named):
-    """It writes files for the members of its own list, whatever an answer says."""
+@pytest.mark.parametrize("member_name", ["other", "../other"])
+async def test_apply_writes_env_files_only_for_listed_members(
+    temporal, run_against_forger, tmp_path, monkeypatch, member_name
+):
+    """The member names in a query response are not trusted."""
     cluster = f"c-{uuid4()}"
-    await temporal.start_workflow("JoinMember", {}, id=change_id(cluster, "join", named), task_queue="nobody")
-    monkeypatch.setattr(ForgedApply, "named", named)
-    folder, members = tmp_path / "handovers", tmp_path / "members.txt"
-    folder.mkdir()
-    for file in (folder / "other.env", tmp_path / "other.env"):
+    await temporal.start_workflow("JoinMember", {}, id=change_id(cluster, "join", member_name), task_queue="nobody")
+    monkeypatch.setattr(ForgedApply, "member_name", member_name)
+    env_dir, members = tmp_path / "env", tmp_path / "members.txt"
+    env_dir.mkdir()
+    for file in (env_dir / "other.env", tmp_path / "other.env"):
         file.write_text("precious")
     members.write_text(f"etcd-4 {url('etcd-4')}")
-    end = await forged("apply", cluster, "--from", members, "--env-dir", folder, "--timeout", "2s")
-    assert end.code == 4, end
-    assert [file.read_text() for file in (folder / "other.env", tmp_path / "other.env")] == ["precious", "precious"]
+    result = await run_against_forger("apply", cluster, "--from", members, "--env-dir", env_dir, "--timeout", "2s")
+    assert result.code == 4, result
+    assert [file.read_text() for file in (env_dir / "other.env", tmp_path / "other.env")] == ["precious", "precious"]
 
 
-async def test_a_request_in_the_memo(temporal):
-    """A caller who attaches to a change compares its real request: its member would join at another address."""
+async def test_request_in_the_memo_is_ignored(temporal):
+    """A caller that attaches compares the workflow's real input. Otherwise the member could join at another address."""
     cluster = f"c-{uuid4()}"
     honest = JoinRequest(cluster=cluster, name="etcd-4", peer_urls=(url("etcd-4"),))
     evil = JoinRequest(cluster=cluster, name="etcd-4", peer_urls=("http://10.6.6.6:2380",))
@@ -131,12 +136,15 @@ async def test_a_request_in_the_memo(temporal):
     await change.terminate()
 
 
-@pytest.mark.parametrize(("kind", "queue"), [("Stranger", "own"), ("JoinMember", "strangers")])
-async def test_no_command_attaches_to_a_stranger(temporal, kind, queue):
-    """Its own worker could answer with any handover, and the new member would join another cluster."""
+@pytest.mark.parametrize(("workflow_type", "queue"), [("Foreign", "own"), ("JoinMember", "foreign")])
+async def test_command_does_not_attach_to_a_foreign_workflow(temporal, workflow_type, queue):
+    """Its worker could return any member env, and the new member would join another cluster."""
     cluster, settings = f"c-{uuid4()}", replace(read_settings(), task_queue="own")
     request = JoinRequest(cluster=cluster, name="etcd-4", peer_urls=(url("etcd-4"),))
-    stranger = await temporal.start_workflow(kind, request, id=change_id(cluster, "join", "etcd-4"), task_queue=queue)
-    with pytest.raises(CommandError, match=f"is a {kind} on the task queue '{queue}', and not a JoinMember on 'own'"):
+    foreign = await temporal.start_workflow(
+        workflow_type, request, id=change_id(cluster, "join", "etcd-4"), task_queue=queue
+    )
+    message = f"has type {workflow_type} on task queue '{queue}', but JoinMember on 'own' was expected"
+    with pytest.raises(CommandError, match=message):
         await start(temporal, settings, request)
-    await stranger.terminate()
+    await foreign.terminate()

@@ -1,4 +1,4 @@
-"""Ends that come while something else takes effect, or takes too long."""
+"""Cancellations and timeouts that arrive while a request is taking effect, or while the cluster is unreachable."""
 
 from __future__ import annotations
 
@@ -17,86 +17,86 @@ from support.fake_etcd.faulty import FakeClusters, FakeFault
 from support.fake_etcd.scenarios import LOOSE, after_status_check, failure, failure_type, misconfigured, wait_for_stage
 
 
-@pytest.mark.parametrize("outcome", ["promoted", "replaced"])
-async def test_a_promote_whose_effect_is_seen_on_the_way_back(make_scenario, outcome):
-    """No look succeeds for longer than the join may take. The member votes, so the join went through."""
-    made = make_scenario(3, change_timeout="3s", abort_timeout="4s", **LOOSE)
-    made.auto_start_learner()
-    look, promote, is_away = made.etcd._etcd.check_status, made.etcd.promote, Event()
+@pytest.mark.parametrize("expected", ["promoted", "replaced"])
+async def test_change_succeeds_if_the_rollback_finds_the_member_promoted(make_scenario, expected):
+    """Status checks fail until change_timeout has expired. The member is a voter by then, so the join succeeded."""
+    scenario = make_scenario(3, change_timeout="3s", abort_timeout="4s", **LOOSE)
+    scenario.auto_start_learner()
+    check_status, promote, is_unreachable = scenario.etcd._etcd.check_status, scenario.etcd.promote, Event()
 
-    def promotes(*args, **more):
-        promote(*args, **more)
-        is_away.set()
+    def promote_and_disconnect(*args, **kwargs):
+        promote(*args, **kwargs)
+        is_unreachable.set()
 
-    def looks_if_it_can(*args, **more):
-        if is_away.is_set():
-            raise ClusterUnreachable("no voter answers")
-        return look(*args, **more)
+    def check_unless_unreachable(*args, **kwargs):
+        if is_unreachable.is_set():
+            raise ClusterUnreachable("no voter responds")
+        return check_status(*args, **kwargs)
 
-    made.etcd.promote, made.etcd._etcd.check_status = promotes, looks_if_it_can
-    if outcome == "replaced":
-        made.cluster.kill(made.member("etcd-3").id)
-    change = await (made.join() if outcome == "promoted" else made.replace())
+    scenario.etcd.promote, scenario.etcd._etcd.check_status = promote_and_disconnect, check_unless_unreachable
+    if expected == "replaced":
+        scenario.cluster.kill(scenario.member("etcd-3").id)
+    change = await (scenario.join() if expected == "promoted" else scenario.replace())
     await wait_for_stage(change, "rollback")
-    is_away.clear()
-    assert (await change.result()).outcome == outcome
+    is_unreachable.clear()
+    assert (await change.result()).outcome == expected
 
 
-async def test_a_learner_is_taken_back_after_end_timeout(make_scenario):
-    """One member has an add and is frozen. The join fails for that, and its learner is gone all the same."""
-    made = make_scenario(5, (FakeFault("add_learner", 1, "recipient freezes"),), abort_timeout="3s", **LOOSE)
-    made.etcd.auto_thaw = False
-    join = await made.join()
+async def test_learner_is_removed_after_abort_timeout(make_scenario):
+    """A frozen member holds a MemberAdd. The join fails with InDoubt, but it still removes its learner."""
+    scenario = make_scenario(5, (FakeFault("add_learner", 1, "recipient freezes"),), abort_timeout="3s", **LOOSE)
+    scenario.etcd.auto_thaw = False
+    join = await scenario.join()
     await wait_for_stage(join, "sync")
     await join.cancel()
-    kind, end = await failure(join)
-    assert (kind, "could not be taken back" in end.reason) == ("InDoubt", False), end.reason
-    assert not [member for member in made.cluster.members.values() if member.is_learner]
+    code, outcome = await failure(join)
+    assert (code, "the rollback failed" in outcome.reason) == ("InDoubt", False), outcome.reason
+    assert not [member for member in scenario.cluster.members.values() if member.is_learner]
 
 
-async def test_an_apply_to_a_cluster_that_does_not_answer(make_scenario, monkeypatch):
-    """It is refused after a while, as a join is. Nobody expects it to begin hours later."""
+async def test_apply_to_an_unreachable_cluster_is_refused(make_scenario, monkeypatch):
+    """Like a join, it gives up after a while, since nobody expects it to start hours later."""
     monkeypatch.setattr(status_checks, "_FIRST_CHECK_TIMEOUT", timedelta(seconds=1))
-    made = make_scenario(3, (FakeFault("check_status", None, "fails"),))
-    assert await failure_type(await start_apply(made, "etcd-1"), within=30) == "ClusterUnreachable"
+    scenario = make_scenario(3, (FakeFault("check_status", None, "fails"),))
+    assert await failure_type(await start_apply(scenario, "etcd-1"), within=30) == "ClusterUnreachable"
 
 
-async def test_an_apply_that_loses_sight_of_its_cluster(make_scenario):
-    """It ends between two changes. Nobody expects it to remove a voter days later."""
-    made = make_scenario(3, change_timeout="5s")
-    auto_start_members(made)
+async def test_apply_times_out_if_the_cluster_becomes_unreachable(make_scenario):
+    """It fails between two changes, since nobody expects it to remove a voter days later."""
+    scenario = make_scenario(3, change_timeout="5s")
+    auto_start_members(scenario)
 
-    def then_away(_):
+    def fail_after_first_change(_):
         if activity.info().activity_type == "compare_members":
-            made.policies[made.name] = Policy()  # its changes have more time
-            if made.applied:
-                raise ClusterUnreachable("nobody answers")
+            scenario.policies[scenario.name] = Policy()  # its changes get the default change_timeout
+            if scenario.applied:
+                raise ClusterUnreachable("no member responds")
 
-    after_status_check(made, then_away)
-    kind, end = await asyncio.wait_for(apply_failure(await start_apply(made, "etcd-1", "etcd-8", "etcd-9")), 60)
-    assert (kind, end.outcome, len(end.changes)) == ("ChangeTimeout", "failed", 1), end
-    assert made.applied == ["add", "promote", "remove"]
+    after_status_check(scenario, fail_after_first_change)
+    code, outcome = await asyncio.wait_for(apply_failure(await start_apply(scenario, "etcd-1", "etcd-8", "etcd-9")), 60)
+    assert (code, outcome.outcome, len(outcome.changes)) == ("ChangeTimeout", "failed", 1), outcome
+    assert scenario.applied == ["add", "promote", "remove"]
 
 
-async def test_a_cancel_ends_a_verification_that_no_worker_makes(make_scenario, monkeypatch):
-    """The new member votes, so the join has gone through. But nothing confirms it, and the cluster is needed."""
-    made = make_scenario(3, abort_timeout="1s", **LOOSE)
-    made.auto_start_learner()
-    promote = made.etcd.promote
+async def test_verification_is_bounded_if_no_worker_can_run_it(make_scenario, monkeypatch):
+    """The new member is a voter, so the join succeeds unverified instead of holding the lock indefinitely."""
+    scenario = make_scenario(3, abort_timeout="1s", **LOOSE)
+    scenario.auto_start_learner()
+    promote = scenario.etcd.promote
 
-    def then_dies(member_id, deadline):
+    def promote_and_die(member_id, deadline):
         promote(member_id, deadline)
-        made.cluster.kill(member_id)
+        scenario.cluster.kill(member_id)
 
     def policy(clusters, cluster):
         if activity.info().activity_type == "wait_for_verification":
             misconfigured()
         return clusters.policies[cluster]
 
-    made.etcd.promote = then_dies
+    scenario.etcd.promote = promote_and_die
     monkeypatch.setattr(FakeClusters, "policy", policy)
-    join = await made.join()
+    join = await scenario.join()
     await wait_for_stage(join, "verify-promotion")
     await join.cancel()
-    end = await asyncio.wait_for(join.result(), 30)
-    assert (end.outcome, end.verified) == ("promoted", False)
+    outcome = await asyncio.wait_for(join.result(), 30)
+    assert (outcome.outcome, outcome.verified) == ("promoted", False)

@@ -1,4 +1,4 @@
-"""A stranger who takes the ID of a cluster's turns is noticed: its changes would wait for ever."""
+"""A foreign workflow under the cluster lock's ID is detected. It would block the cluster's changes forever."""
 
 from __future__ import annotations
 
@@ -16,17 +16,17 @@ from memberflow.settings import read_settings
 
 
 @pytest.mark.parametrize(
-    ("kind", "queue", "is_ours"),
-    [("Squatter", "own", False), ("ClusterLock", "strangers", False), ("ClusterLock", "own", True)],
+    ("workflow_type", "queue", "is_ours"),
+    [("Squatter", "own", False), ("ClusterLock", "foreign", False), ("ClusterLock", "own", True)],
 )
-async def test_the_workflow_at_the_id_of_the_turns(temporal, kind, queue, is_ours):
-    """Its type and its queue must be ours; a stranger can start anything under any ID."""
+async def test_workflow_at_the_lock_id_must_have_the_expected_type_and_queue(temporal, workflow_type, queue, is_ours):
+    """Any client can start any workflow under any ID."""
     cluster = f"c-{uuid4()}"
     settings = replace(read_settings(), task_queue="own")
     await verify_lock_identity(temporal, settings, cluster)
-    squatter = await temporal.start_workflow(kind, id=lock_id(cluster), task_queue=queue)
+    squatter = await temporal.start_workflow(workflow_type, id=lock_id(cluster), task_queue=queue)
     refused = pytest.raises(
-        CommandError, match=f"is a {kind} on the task queue '{queue}', and not a ClusterLock on 'own'"
+        CommandError, match=f"has type {workflow_type} on task queue '{queue}', but ClusterLock on 'own' was expected"
     )
     with nullcontext() if is_ours else refused:
         await verify_lock_identity(temporal, settings, cluster)

@@ -1,4 +1,4 @@
-"""What looks like the work of a change, or like its member, and is not."""
+"""Members and effects that appear to belong to a change, but do not."""
 
 from __future__ import annotations
 
@@ -22,133 +22,135 @@ from support.fake_etcd.scenarios import (
 )
 
 
-async def test_a_removal_that_is_cancelled_while_its_act_looks(make_scenario):
-    """The act learns of it right before its call, and sends nothing."""
-    made = make_scenario(3, **LOOSE)
-    looks, goes_on = Event(), Event()
+async def test_removal_cancelled_during_its_status_check_sends_nothing(make_scenario):
+    """The mutation learns of the cancellation just before it would send its request."""
+    scenario = make_scenario(3, **LOOSE)
+    is_checking, proceed = Event(), Event()
 
-    def then(_):
+    def on_status_check(_):
         if activity.info().activity_type == "remove_member":
-            looks.set()
-            goes_on.wait(30)
+            is_checking.set()
+            proceed.wait(30)
 
-    after_status_check(made, then)
-    removal = await made.start(RemoveRequest(cluster=made.name, member="etcd-3"))
-    assert await asyncio.to_thread(looks.wait, 30)
+    after_status_check(scenario, on_status_check)
+    removal = await scenario.start(RemoveRequest(cluster=scenario.name, member="etcd-3"))
+    assert await asyncio.to_thread(is_checking.wait, 30)
     await removal.cancel()
 
-    async def knows():
+    async def cancel_requested():
         pending = (await removal.describe()).raw_description.pending_activities
         return [p for p in pending if p.state == PendingActivityState.PENDING_ACTIVITY_STATE_CANCEL_REQUESTED]
 
-    await until(knows, "Temporal to know that the act is not wanted")
-    goes_on.set()
+    await until(cancel_requested, "the cancellation of the mutation to be requested")
+    proceed.set()
     await assert_cancelled(removal)
-    assert made.applied == []
+    assert scenario.applied == []
 
 
-async def test_a_worker_that_dies_before_it_sends_the_add(make_scenario):
-    """It had named no receiver. So a learner that comes meanwhile is somebody else's, and stays."""
-    made = make_scenario(3, **LOOSE)
-    dead, made.etcd._released = Event(), Event()
+async def test_learner_is_foreign_if_the_worker_died_before_sending_the_add(make_scenario):
+    """
+    The mutation recorded no recipient, so a learner that appears later is another client's and is not rolled back.
+    """
+    scenario = make_scenario(3, **LOOSE)
+    has_crashed, scenario.etcd._released = Event(), Event()
 
-    def then(_):
-        if activity.info().activity_type == "add_learner" and not dead.is_set():
-            dead.set()
-            made.etcd._crash_worker()
+    def on_status_check(_):
+        if activity.info().activity_type == "add_learner" and not has_crashed.is_set():
+            has_crashed.set()
+            scenario.etcd._crash_worker()
 
-    after_status_check(made, then)
-    join = await made.join()
-    assert await asyncio.to_thread(dead.wait, 30)
-    theirs = made.cluster.add_learner((url("etcd-9"),))
+    after_status_check(scenario, on_status_check)
+    join = await scenario.join()
+    assert await asyncio.to_thread(has_crashed.wait, 30)
+    foreign = scenario.cluster.add_learner((url("etcd-9"),))
     await wait_for_stage(join, "sync")
     await join.cancel()
     await assert_cancelled(join)
-    assert theirs.id in made.cluster.members
-    made.etcd._released.set()
+    assert foreign.id in scenario.cluster.members
+    scenario.etcd._released.set()
 
 
-async def test_a_member_with_the_name_of_one_that_was_gone(make_scenario):
-    """The replacement began without an old member, and takes none out."""
-    made = make_scenario(3, **LOOSE)
+async def test_replacement_keeps_a_member_that_takes_the_missing_name(make_scenario):
+    """The replacement started without an old member, so it removes none."""
+    scenario = make_scenario(3, **LOOSE)
     request = ReplaceRequest(
-        cluster=made.name, old="etcd-7", name="etcd-9", peer_urls=(url("etcd-9"),), ignore_missing=True
+        cluster=scenario.name, old="etcd-7", name="etcd-9", peer_urls=(url("etcd-9"),), ignore_missing=True
     )
-    replacement = await made.start(request)
+    replacement = await scenario.start(request)
     await wait_for_stage(replacement, "sync")
-    made.added().is_learner = False  # somebody promotes it before its start
-    made.auto_start_learner_as("etcd-7")
-    theirs = made.cluster.add_learner((url("etcd-7"),))
-    made.cluster.sync()
-    made.cluster.sync()
-    made.cluster.promote(theirs.id)
-    made.cluster.start(next(m.id for m in made.cluster.members.values() if not m.name), "etcd-9")
+    scenario.added().is_learner = False  # another client promotes it before it starts
+    scenario.auto_start_learner_as("etcd-7")
+    foreign = scenario.cluster.add_learner((url("etcd-7"),))
+    scenario.cluster.sync()
+    scenario.cluster.sync()
+    scenario.cluster.promote(foreign.id)
+    scenario.cluster.start(next(m.id for m in scenario.cluster.members.values() if not m.name), "etcd-9")
     assert (await replacement.result()).outcome == "replaced"
-    assert made.member("etcd-7")
+    assert scenario.member("etcd-7")
 
 
-async def test_a_new_member_keeps_its_own_spelling_of_the_old_address(make_scenario):
-    """Its certificate may have the name alone."""
-    made = make_scenario(3, **LOOSE)
-    made.auto_start_learner()
-    old = made.member("etcd-3")
+async def test_new_member_keeps_its_own_spelling_of_the_old_address(make_scenario):
+    """Its certificate may be valid only for the host name."""
+    scenario = make_scenario(3, **LOOSE)
+    scenario.auto_start_learner()
+    old = scenario.member("etcd-3")
     old.peer_urls = ("http://127.0.0.1:2380",)
-    made.cluster.kill(old.id)
-    assert (await (await made.replace(old.id, at="http://localhost:2380")).result()).outcome == "replaced"
-    assert made.member("etcd-9").peer_urls == ("http://localhost:2380",)
+    scenario.cluster.kill(old.id)
+    assert (await (await scenario.replace(old.id, at="http://localhost:2380")).result()).outcome == "replaced"
+    assert scenario.member("etcd-9").peer_urls == ("http://localhost:2380",)
 
 
-async def test_a_new_member_with_the_old_address_and_another_scheme(make_scenario):
-    """It could not join, so the old one stays."""
-    made = make_scenario(3, **LOOSE)
-    old = made.member("etcd-3")
+async def test_replacement_at_the_old_address_with_another_scheme_is_refused(make_scenario):
+    """The new member could not join, so the old one is not removed."""
+    scenario = make_scenario(3, **LOOSE)
+    old = scenario.member("etcd-3")
     old.peer_urls = ("http://127.0.0.1:2380",)
-    made.cluster.kill(old.id)
-    assert (await failure(await made.replace(old.id, at="https://127.0.0.1:2380")))[0] == "InsecurePeerURL"
-    assert made.applied == []
+    scenario.cluster.kill(old.id)
+    assert (await failure(await scenario.replace(old.id, at="https://127.0.0.1:2380")))[0] == "InsecurePeerURL"
+    assert scenario.applied == []
 
 
-async def test_a_voter_that_never_started(make_scenario):
-    """Somebody added it with `member add`. The old member leaves when it runs, and not before."""
-    made = make_scenario(3, **LOOSE)
-    theirs = made.cluster._new_member((url("etcd-9"),), is_learner=False)
-    replacement = await made.replace()
+async def test_replacement_waits_for_a_voter_that_never_started(make_scenario):
+    """It was added with `etcdctl member add`. The old member is removed only once the new one is running."""
+    scenario = make_scenario(3, **LOOSE)
+    foreign = scenario.cluster._new_member((url("etcd-9"),), is_learner=False)
+    replacement = await scenario.replace()
     await wait_for_stage(replacement, "sync")
-    made.cluster.start(theirs.id, "etcd-9")
+    scenario.cluster.start(foreign.id, "etcd-9")
     assert (await replacement.result()).outcome == "replaced"
-    assert made.applied == ["remove"]
+    assert scenario.applied == ["remove"]
 
 
-async def test_a_learner_that_votes_before_its_removal_begins(make_scenario):
-    """A learner was to go. A voter is another matter."""
-    made = make_scenario(3, **LOOSE)
-    await waiting_join(made)
-    theirs = made.cluster._new_member((url("etcd-7"),), is_learner=True)
-    removal = await made.start(RemoveRequest(cluster=made.name, member=theirs.id))
-    await wait_until_queued(made, 1)
-    made.cluster.start(theirs.id, "etcd-7")
-    theirs.is_learner = False
-    made.cluster.start(next(m.id for m in made.cluster.members.values() if not m.name), "etcd-9")
+async def test_removal_of_a_learner_is_refused_once_it_is_a_voter(make_scenario):
+    """The request was to remove a learner, and removing a voter is a different decision."""
+    scenario = make_scenario(3, **LOOSE)
+    await waiting_join(scenario)
+    foreign = scenario.cluster._new_member((url("etcd-7"),), is_learner=True)
+    removal = await scenario.start(RemoveRequest(cluster=scenario.name, member=foreign.id))
+    await wait_until_queued(scenario, 1)
+    scenario.cluster.start(foreign.id, "etcd-7")
+    foreign.is_learner = False
+    scenario.cluster.start(next(m.id for m in scenario.cluster.members.values() if not m.name), "etcd-9")
     assert (await failure(removal))[0] == "BecameVoter"
-    assert theirs.id in made.cluster.members
+    assert foreign.id in scenario.cluster.members
 
 
-async def test_a_new_member_takes_one_place_alone(make_scenario):
-    """A second replacement by it is a removal, and judged as one: a slip would leave two voters of three."""
-    made = make_scenario(3)
-    made.auto_start_learner()
-    assert (await (await made.replace("etcd-3")).result()).outcome == "replaced"
-    error, end = await failure(await made.replace("etcd-2"))
-    assert (error, end.outcome, made.applied) == ("TooFewVoters", "refused", ["add", "promote", "remove"])
+async def test_new_member_replaces_only_one_old_member(make_scenario):
+    """A second replacement with the same member is evaluated as a removal. A typo would otherwise leave two voters."""
+    scenario = make_scenario(3)
+    scenario.auto_start_learner()
+    assert (await (await scenario.replace("etcd-3")).result()).outcome == "replaced"
+    code, outcome = await failure(await scenario.replace("etcd-2"))
+    assert (code, outcome.outcome, scenario.applied) == ("TooFewVoters", "refused", ["add", "promote", "remove"])
 
 
-async def test_half_a_replacement_that_temporal_forgot(make_scenario):
-    """The new learner is there, and the old name may be a slip. So the same command goes on with --ignore-missing."""
-    made = make_scenario(3)
-    learner = made.cluster.add_learner((url("etcd-9"),))
-    made.cluster.start(learner.id, "etcd-9")
-    error, end = await failure(await made.replace("etcd-7"))
-    assert (error, "--ignore-missing" in (end.hint or ""), made.applied) == ("MemberNotFound", True, ["add"])
-    asked = {"cluster": made.name, "old": "etcd-7", "name": "etcd-9", "peer_urls": (url("etcd-9"),)}
-    assert (await (await made.start(ReplaceRequest(**asked, ignore_missing=True))).result()).outcome == "replaced"
-    assert made.applied == ["add", "promote"]
+async def test_partial_replacement_without_history_needs_ignore_missing(make_scenario):
+    """The learner exists, but the old name could be a typo, so resuming requires --ignore-missing."""
+    scenario = make_scenario(3)
+    learner = scenario.cluster.add_learner((url("etcd-9"),))
+    scenario.cluster.start(learner.id, "etcd-9")
+    code, outcome = await failure(await scenario.replace("etcd-7"))
+    assert (code, "--ignore-missing" in (outcome.hint or ""), scenario.applied) == ("MemberNotFound", True, ["add"])
+    fields = {"cluster": scenario.name, "old": "etcd-7", "name": "etcd-9", "peer_urls": (url("etcd-9"),)}
+    assert (await (await scenario.start(ReplaceRequest(**fields, ignore_missing=True))).result()).outcome == "replaced"
+    assert scenario.applied == ["add", "promote"]

@@ -1,4 +1,4 @@
-"""What a change knows of those before it: which cluster it was, who was removed, and whose name was used again."""
+"""What a change learns from earlier ones: the cluster's ID, which members were removed, and which names were reused."""
 
 from __future__ import annotations
 
@@ -14,6 +14,8 @@ from activities import past_changes, preflight
 from memberflow.client import changes
 from memberflow.client.change_status import read_pending_wait
 from memberflow.client.runs import Run, describe_run
+from memberflow.membership.codes import Code
+from memberflow.membership.reason import Reason
 from memberflow.messages.ids import change_id
 from memberflow.messages.outcomes import Outcome
 from memberflow.messages.requests import RemoveRequest, ReplaceRequest
@@ -31,245 +33,256 @@ from support.fake_etcd.scenarios import (
 )
 
 
-async def removal(made: Scenario, member: str):
-    return await made.start(RemoveRequest(cluster=made.name, member=member))
+async def start_removal(scenario: Scenario, member: str):
+    return await scenario.start(RemoveRequest(cluster=scenario.name, member=member))
 
 
-async def remembered(made: Scenario, handle) -> None:
-    """Waits until Temporal lists a change as completed: what it lists lags behind."""
+async def wait_until_listed(scenario: Scenario, handle) -> None:
+    """Wait until visibility, which is eventually consistent, lists the change as completed."""
 
-    async def listed() -> bool:
+    async def is_listed() -> bool:
         query = f"WorkflowId = '{handle.id}' AND RunId = '{handle.result_run_id or handle.first_execution_run_id}'"
-        return any([r.status is WorkflowExecutionStatus.COMPLETED async for r in made.client.list_workflows(query)])
+        return any([r.status is WorkflowExecutionStatus.COMPLETED async for r in scenario.client.list_workflows(query)])
 
-    await until(listed, "the change in the list")
+    await until(is_listed, "the change to appear in visibility")
 
 
-async def test_a_replacement_asks_a_new_member_that_votes_already(make_scenario):
-    """That the old one has left confirms nothing of the new one, which may have lost its disk."""
-    made = make_scenario(5, **LOOSE)
-    old, new = made.member("etcd-3"), made.member("etcd-4")
+async def test_replacement_verifies_a_new_member_that_is_already_a_voter(make_scenario):
+    """The removal of the old member proves nothing about the new one, which may have lost its data."""
+    scenario = make_scenario(5, **LOOSE)
+    old, new = scenario.member("etcd-3"), scenario.member("etcd-4")
     new.name = "etcd-3"
-    made.cluster.kill(old.id)
-    made.cluster.kill(new.id)
-    replacement = ReplaceRequest(cluster=made.name, old=old.id, name="etcd-3", peer_urls=new.peer_urls)
-    end = await (await made.start(replacement)).result()
-    assert (end.outcome, end.verified, made.applied) == ("replaced", False, ["remove"]), end
+    scenario.cluster.kill(old.id)
+    scenario.cluster.kill(new.id)
+    replacement = ReplaceRequest(cluster=scenario.name, old=old.id, name="etcd-3", peer_urls=new.peer_urls)
+    outcome = await (await scenario.start(replacement)).result()
+    assert (outcome.outcome, outcome.verified, scenario.applied) == ("replaced", False, ["remove"]), outcome
 
 
-async def test_a_voter_that_says_nothing_is_not_verified(make_scenario):
-    """It may have lost its disk: the outcome says so, and how it is replaced, by its ID; nothing is handed over."""
-    made = make_scenario(3)
-    silent = made.member("etcd-3")
-    join = await made.join("etcd-3")
-    well = await join.result()
-    assert (well.outcome, well.verified, well.warnings) == ("already-voter", True, ())
+async def test_unresponsive_voter_is_not_verified(make_scenario):
+    """It may have lost its data, so its member env is withheld, and the warning shows how to replace it by ID."""
+    scenario = make_scenario(3)
+    voter = scenario.member("etcd-3")
+    join = await scenario.join("etcd-3")
+    healthy = await join.result()
+    assert (healthy.outcome, healthy.verified, healthy.warnings) == ("already-voter", True, ())
     assert await join.query("member_env")
-    made.cluster.kill(silent.id)
-    join = await made.join("etcd-3")
-    end = await join.result()
-    assert (end.outcome, end.verified) == ("already-voter", False)
+    scenario.cluster.kill(voter.id)
+    join = await scenario.join("etcd-3")
+    outcome = await join.result()
+    assert (outcome.outcome, outcome.verified) == ("already-voter", False)
     assert await join.query("member_env") is None
-    [told] = [warning for warning in end.warnings if "does not answer" in warning]
-    assert f"memberflow replace {made.name} {silent.id} etcd-3 --peer-url http://etcd-3:2380" in told
-    assert "learner" not in told
+    [warning] = [
+        text for text, code in zip(outcome.warnings, outcome.warning_codes, strict=True) if code == Code.NOT_VERIFIED
+    ]
+    assert "has not responded" in warning
+    assert f"memberflow replace {scenario.name} {voter.id} etcd-3 --peer-url http://etcd-3:2380" in warning
+    assert "learner" not in warning
 
 
-async def test_a_removal_by_a_name_that_was_used_again(make_scenario):
-    """A mistyped name is noticed, a removed member counts as removed, and a new member of its name stays."""
-    made = make_scenario(4, **LOOSE)
-    error, slip = await failure(await removal(made, "ectd-4"))
-    assert (error, slip.outcome, slip.hint) == ("MemberNotFound", "refused", "did you mean etcd-4?")
-    gone = made.member("etcd-4").id
-    first = await removal(made, "etcd-4")
+async def test_removal_by_a_reused_name_is_refused(make_scenario):
+    """A typo is detected, a removed member counts as already removed, and a new member with its name is kept."""
+    scenario = make_scenario(4, **LOOSE)
+    code, typo = await failure(await start_removal(scenario, "ectd-4"))
+    assert (code, typo.outcome, typo.hint) == ("MemberNotFound", "refused", "did you mean etcd-4?")
+    removed_id = scenario.member("etcd-4").id
+    first = await start_removal(scenario, "etcd-4")
     assert (await first.result()).outcome == "removed"
-    await remembered(made, first)
-    again = await removal(made, "etcd-4")
-    end = await again.result()
-    assert (end.outcome, end.verified, end.member_id) == ("already-removed", None, gone)
-    await remembered(made, again)
-    made.auto_start_learner_as("etcd-4")
-    assert (await (await made.join("etcd-4", at="http://etcd-4b:2380")).result()).outcome == "promoted"
-    error, refused = await failure(await removal(made, "etcd-4"))
-    assert (error, refused.outcome) == ("NameReused", "refused")
-    new = made.member("etcd-4").id
+    await wait_until_listed(scenario, first)
+    rerun = await start_removal(scenario, "etcd-4")
+    outcome = await rerun.result()
+    assert (outcome.outcome, outcome.verified, outcome.member_id) == ("already-removed", None, removed_id)
+    await wait_until_listed(scenario, rerun)
+    scenario.auto_start_learner_as("etcd-4")
+    assert (await (await scenario.join("etcd-4", at="http://etcd-4b:2380")).result()).outcome == "promoted"
+    code, refused = await failure(await start_removal(scenario, "etcd-4"))
+    assert (code, refused.outcome) == ("NameReused", "refused")
+    new = scenario.member("etcd-4").id
     assert new in refused.hint
-    last = await removal(made, str(int(new, 16)))
+    last = await start_removal(scenario, str(int(new, 16)))
     assert (await last.result()).outcome == "removed"
-    await remembered(made, last)
-    assert (await (await removal(made, str(int(new, 16)))).result()).outcome == "already-removed"
+    await wait_until_listed(scenario, last)
+    assert (await (await start_removal(scenario, str(int(new, 16)))).result()).outcome == "already-removed"
 
 
-async def nothing(*_: Any, **__: Any) -> AsyncGenerator[Run]:
-    """The list of a Temporal whose index is being built: it answers, and lacks everything new."""
+async def lagging_visibility(*_: Any, **__: Any) -> AsyncGenerator[Run]:
+    """List no runs, like a visibility store that responds but is still building its index."""
     for run in ():
         yield run
 
 
-async def test_a_late_list_hides_neither_the_last_change_nor_an_open_one(make_scenario, monkeypatch):
-    """Temporal knows both by their IDs."""
-    made = make_scenario(4, **LOOSE)
-    assert (await (await removal(made, "etcd-4")).result()).outcome == "removed"
-    monkeypatch.setattr(past_changes, "list_runs", nothing)
-    monkeypatch.setattr(changes, "list_runs", nothing)
-    assert (await (await removal(made, "etcd-4")).result()).outcome == "already-removed"
-    join = await waiting_join(made)
-    found, problem = await changes.open_changes(made.client, made.name)
-    assert ([seen.run.workflow_id for seen in found], problem) == ([join.id], "")
+async def test_lagging_visibility_hides_neither_the_last_change_nor_an_open_one(make_scenario, monkeypatch):
+    """Both can be found by workflow ID."""
+    scenario = make_scenario(4, **LOOSE)
+    assert (await (await start_removal(scenario, "etcd-4")).result()).outcome == "removed"
+    monkeypatch.setattr(past_changes, "list_runs", lagging_visibility)
+    monkeypatch.setattr(changes, "list_runs", lagging_visibility)
+    assert (await (await start_removal(scenario, "etcd-4")).result()).outcome == "already-removed"
+    join = await waiting_join(scenario)
+    statuses, problem = await changes.open_changes(scenario.client, scenario.name)
+    assert ([status.run.workflow_id for status in statuses], problem) == ([join.id], "")
 
 
-async def test_a_late_list_proves_of_no_voter_that_it_stays(make_scenario, monkeypatch):
-    """The replacement that has the turn is known by its ID. Others may wait behind it, and the join says so."""
-    made = make_scenario(3, **LOOSE)
-    monkeypatch.setattr(changes, "list_runs", nothing)
-    replacement = await made.replace("etcd-3")
+async def test_lagging_visibility_cannot_rule_out_a_pending_removal(make_scenario, monkeypatch):
+    """The lock holder is found by its ID. Other changes may be queued behind it, and the join warns about that."""
+    scenario = make_scenario(3, **LOOSE)
+    monkeypatch.setattr(changes, "list_runs", lagging_visibility)
+    replacement = await scenario.replace("etcd-3")
     await wait_for_stage(replacement, "sync")
-    leaving, staying = made.member("etcd-3"), made.member("etcd-2")
-    error, _ = await failure(await made.join("etcd-3", at=leaving.peer_urls[0]))
-    assert error == "BeingRemoved"
-    end = await (await made.join("etcd-2", at=staying.peer_urls[0])).result()
-    assert end.outcome == "already-voter"
-    assert "whether a replacement is about to remove it" in "".join(end.warnings)
+    old_member, other_voter = scenario.member("etcd-3"), scenario.member("etcd-2")
+    code, _ = await failure(await scenario.join("etcd-3", at=old_member.peer_urls[0]))
+    assert code == "BeingRemoved"
+    outcome = await (await scenario.join("etcd-2", at=other_voter.peer_urls[0])).result()
+    assert outcome.outcome == "already-voter"
+    assert Code.REMOVAL_PENDING in outcome.warning_codes
+    assert "a pending replacement of it cannot be ruled out" in "".join(outcome.warnings)
 
 
-def away(*_: Any, **__: Any) -> AsyncGenerator[Run]:
-    """The list of a Temporal that has lost the database of this list."""
+def unavailable_visibility(*_: Any, **__: Any) -> AsyncGenerator[Run]:
+    """Fail like a Temporal server that has lost its visibility database."""
     raise RPCError("no connection", RPCStatusCode.UNAVAILABLE, b"")
 
 
-@pytest.mark.parametrize(("listed", "cause"), [(nothing, "no full answer within 3 s"), (away, "no connection")])
-async def test_a_name_waits_for_the_list_and_an_id_does_not(make_scenario, monkeypatch, listed, cause):
-    """The same command may have removed another member of that name. The reason has the command with the ID."""
-    made = make_scenario(4, **LOOSE)
-    monkeypatch.setattr(past_changes, "list_runs", listed)
-    by_name = await removal(made, "etcd-4")
-    gone = made.member("etcd-4").id
+@pytest.mark.parametrize(
+    ("list_runs", "cause"), [(lagging_visibility, "timed out after 3s"), (unavailable_visibility, "no connection")]
+)
+async def test_removal_by_name_waits_for_visibility_but_removal_by_id_does_not(
+    make_scenario, monkeypatch, list_runs, cause
+):
+    """An earlier run may have removed another member with that name. The wait shows the command with the member ID."""
+    scenario = make_scenario(4, **LOOSE)
+    monkeypatch.setattr(past_changes, "list_runs", list_runs)
+    by_name = await start_removal(scenario, "etcd-4")
+    removed_id = scenario.member("etcd-4").id
 
-    async def told() -> str:
-        _, reason = await read_pending_wait(made.client, await describe_run(made.client, by_name))
+    async def pending_wait() -> Reason | None:
+        _, reason = await read_pending_wait(scenario.client, await describe_run(scenario.client, by_name))
         return reason
 
-    reason = await until(told, "the reason of the wait")
-    assert cause in reason
-    assert reason.endswith(f"`memberflow remove {made.name} {gone}`")
+    reason = await until(pending_wait, "the reason for the wait")
+    assert reason.code == Code.STATUS_CHECK_FAILING
+    assert cause in reason.message
+    assert reason.message.endswith(f"`memberflow remove {scenario.name} {removed_id}`)")
     await by_name.cancel()
     await assert_cancelled(by_name)
-    assert (await (await removal(made, gone)).result()).outcome == "removed"
+    assert (await (await start_removal(scenario, removed_id)).result()).outcome == "removed"
 
 
-async def test_a_new_member_of_an_old_name_stays_while_temporal_is_silent(make_scenario, monkeypatch):
-    """Whether the name was used again is asked until there is an answer."""
-    made = make_scenario(4, **LOOSE)
-    first = await removal(made, "etcd-4")
+async def test_member_with_a_reused_name_is_kept_while_the_lookup_fails(make_scenario, monkeypatch):
+    """The lookup of earlier runs is retried until it succeeds."""
+    scenario = make_scenario(4, **LOOSE)
+    first = await start_removal(scenario, "etcd-4")
     assert (await first.result()).outcome == "removed"
-    await remembered(made, first)
-    made.auto_start_learner_as("etcd-4")
-    assert (await (await made.join("etcd-4", at="http://etcd-4b:2380")).result()).outcome == "promoted"
-    asked, earlier_runs = [], past_changes.earlier_runs
+    await wait_until_listed(scenario, first)
+    scenario.auto_start_learner_as("etcd-4")
+    assert (await (await scenario.join("etcd-4", at="http://etcd-4b:2380")).result()).outcome == "promoted"
+    lookups, earlier_runs = [], past_changes.earlier_runs
 
-    async def silent_at_first(*args: Any) -> past_changes.EarlierRuns:
-        asked.append(args)
-        if len(asked) == 1:
+    async def time_out_once(*args: Any) -> past_changes.EarlierRuns:
+        lookups.append(args)
+        if len(lookups) == 1:
             raise TimeoutError
         return await earlier_runs(*args)
 
-    monkeypatch.setattr(past_changes, "earlier_runs", silent_at_first)
-    error, _ = await failure(await removal(made, "etcd-4"))
-    assert (error, len(asked), made.applied[-1]) == ("NameReused", 2, "promote")
-    monkeypatch.setattr(preflight, "REMOVAL_RERUN_WINDOW", timedelta())  # a day later, it is a new wish
-    assert (await (await removal(made, "etcd-4")).result()).outcome == "removed"
+    monkeypatch.setattr(past_changes, "earlier_runs", time_out_once)
+    code, _ = await failure(await start_removal(scenario, "etcd-4"))
+    assert (code, len(lookups), scenario.applied[-1]) == ("NameReused", 2, "promote")
+    monkeypatch.setattr(preflight, "REMOVAL_RERUN_WINDOW", timedelta())  # as if a day had passed
+    assert (await (await start_removal(scenario, "etcd-4")).result()).outcome == "removed"
 
 
-async def test_a_member_that_others_joined_since_a_repeated_removal(make_scenario, monkeypatch):
-    """The removal itself is long ago, and its repetition is not. So the name means another member by now."""
-    made = make_scenario(4, **LOOSE)
-    first = await removal(made, "etcd-4")
+async def test_repeated_removal_extends_the_rerun_window(make_scenario, monkeypatch):
+    """The removal itself is outside the window, but its re-run is not, so the name counts as reused."""
+    scenario = make_scenario(4, **LOOSE)
+    first = await start_removal(scenario, "etcd-4")
     assert (await first.result()).outcome == "removed"
-    again = await removal(made, "etcd-4")
-    assert (await again.result()).outcome == "already-removed"
-    await remembered(made, again)
-    new = made.cluster.add_learner(("http://etcd-4b:2380",)).id
-    made.cluster.start(new, "etcd-4")
-    made.cluster.sync()
-    made.cluster.sync()
-    made.cluster.promote(new)
-    monkeypatch.setattr(past_changes, "_is_within", lambda run, _: run.run_id != first.first_execution_run_id)
-    assert (await failure(await removal(made, "etcd-4")))[0] == "NameReused"
+    rerun = await start_removal(scenario, "etcd-4")
+    assert (await rerun.result()).outcome == "already-removed"
+    await wait_until_listed(scenario, rerun)
+    new = scenario.cluster.add_learner(("http://etcd-4b:2380",)).id
+    scenario.cluster.start(new, "etcd-4")
+    scenario.cluster.sync()
+    scenario.cluster.sync()
+    scenario.cluster.promote(new)
+    monkeypatch.setattr(past_changes, "_closed_within", lambda run, _: run.run_id != first.first_execution_run_id)
+    assert (await failure(await start_removal(scenario, "etcd-4")))[0] == "NameReused"
 
 
-async def test_a_member_that_others_removed_is_not_one_of_ours(make_scenario):
-    """A change was about to remove it, and was cancelled before."""
-    made = make_scenario(4, (FakeFault("remove", None, "connection refused"),), **LOOSE)
-    removing = await removal(made, "etcd-4")
+async def test_member_removed_by_another_client_is_not_already_removed(make_scenario):
+    """An earlier change was about to remove it, but was cancelled first."""
+    scenario = make_scenario(4, (FakeFault("remove", None, "connection refused"),), **LOOSE)
+    removal = await start_removal(scenario, "etcd-4")
 
-    async def was_refused() -> int:
-        return (await view(removing)).attempts.get("remove", 0)
+    async def has_sent() -> int:
+        return (await view(removal)).attempts.get("remove", 0)
 
-    await until(was_refused, "a refused removal")
-    await removing.cancel()
-    await assert_cancelled(removing)
-    made.cluster.remove(made.member("etcd-4").id)
-    error, _ = await failure(await removal(made, "etcd-4"))
-    assert error == "MemberNotFound"
+    await until(has_sent, "a failed MemberRemove")
+    await removal.cancel()
+    await assert_cancelled(removal)
+    scenario.cluster.remove(scenario.member("etcd-4").id)
+    code, _ = await failure(await start_removal(scenario, "etcd-4"))
+    assert code == "MemberNotFound"
 
 
-async def test_another_cluster_under_the_name(make_scenario, fake_worker):
-    """A fresh etcd on the port of the last endpoint is refused, until an operator says that this is the cluster now."""
-    made = make_scenario(3)
-    before = await made.join("etcd-3")
-    assert (await before.result()).cluster_id == made.cluster.cluster_id
-    await remembered(made, before)
-    made.cluster.cluster_id = "beef"
-    error, end = await failure(await made.join("etcd-9"))
-    assert (error, end.outcome) == ("WrongCluster", "refused")
-    assert 'write cluster_id = "beef"' in end.hint
-    assert made.applied == []
+async def test_different_cluster_under_the_same_name_is_refused(make_scenario, fake_worker):
+    """A new etcd at the old endpoints is refused until an operator sets its cluster ID in the clusters file."""
+    scenario = make_scenario(3)
+    before = await scenario.join("etcd-3")
+    assert (await before.result()).cluster_id == scenario.cluster.cluster_id
+    await wait_until_listed(scenario, before)
+    scenario.cluster.cluster_id = "beef"
+    code, outcome = await failure(await scenario.join("etcd-9"))
+    assert (code, outcome.outcome) == ("WrongCluster", "refused")
+    assert 'set cluster_id = "beef"' in outcome.hint
+    assert scenario.applied == []
     clusters, _ = fake_worker
-    assert clusters.seen.get(made.name) != "beef", "the cluster that really has this ID would be refused"
-    clusters.cluster_ids[made.name] = "beef"
-    assert (await (await made.join("etcd-3")).result()).outcome == "already-voter"
+    assert clusters.seen.get(scenario.name) != "beef", "the cluster that really has this ID would be refused"
+    clusters.cluster_ids[scenario.name] = "beef"
+    assert (await (await scenario.join("etcd-3")).result()).outcome == "already-voter"
 
 
-async def replace_of_a_voter(made: Scenario, memo: dict[str, Any]):
-    """A replace between its halves: the new member is a voter too."""
-    request = ReplaceRequest(cluster=made.name, old=made.member("etcd-1").id, name="etcd-3", peer_urls=(url("etcd-3"),))
-    workflow_id = change_id(made.name, "replace", "etcd-3")
-    return await made.client.start_workflow(
-        "ReplaceMember", request, id=workflow_id, task_queue=made.queue, memo=memo, result_type=Outcome
+async def replace_with_existing_voter(scenario: Scenario, memo: dict[str, Any]):
+    """Start a replacement whose new member is already a voter."""
+    request = ReplaceRequest(
+        cluster=scenario.name, old=scenario.member("etcd-1").id, name="etcd-3", peer_urls=(url("etcd-3"),)
+    )
+    workflow_id = change_id(scenario.name, "replace", "etcd-3")
+    return await scenario.client.start_workflow(
+        "ReplaceMember", request, id=workflow_id, task_queue=scenario.queue, memo=memo, result_type=Outcome
     )
 
 
-async def test_a_caller_cannot_write_what_a_change_remembers(make_scenario):
-    """A change with such a memo is refused, and none of it is believed by the next one."""
-    made = make_scenario(3, min_voters=3)
-    forged = await replace_of_a_voter(made, {"member_env": [made.member("etcd-1").id, 1, -1]})
+async def test_caller_cannot_forge_the_memo_of_a_change(make_scenario):
+    """A change with a reserved memo key is refused, and the next change does not trust that memo."""
+    scenario = make_scenario(3, min_voters=3)
+    forged = await replace_with_existing_voter(scenario, {"member_env": [scenario.member("etcd-1").id, 1, -1]})
     with pytest.raises(WorkflowFailureError) as failed:
         await forged.result()
     assert failed.value.cause.type == "InvalidRequest"
 
-    async def listed() -> bool:
-        return any([run async for run in made.client.list_workflows(f"WorkflowId = '{forged.id}'")])
+    async def is_listed() -> bool:
+        return any([run async for run in scenario.client.list_workflows(f"WorkflowId = '{forged.id}'")])
 
-    await until(listed, "the forged change in the list")
-    error, _ = await failure(await replace_of_a_voter(made, {}))
-    assert (error, made.applied) == ("TooFewVoters", [])
+    await until(is_listed, "the forged change to appear in visibility")
+    code, _ = await failure(await replace_with_existing_voter(scenario, {}))
+    assert (code, scenario.applied) == ("TooFewVoters", [])
 
 
-async def test_half_a_replacement_goes_on(make_scenario):
-    """The dead member was removed, and the new one never started. Once more, it joins, and nothing is removed."""
-    made = make_scenario(3, start_timeout="15s", **LOOSE)
-    old = made.member("etcd-3").id
-    made.cluster.kill(old)
-    first = await made.replace()
-    error, end = await failure(first)
-    assert (error, end.leaving) == ("StartTimeout", {"etcd-3": old})
-    assert end.reason.startswith("old removed, new not joined")
+async def test_partial_replacement_resumes(make_scenario):
+    """The dead member was removed, and the new one never started. The re-run only has to add the new one."""
+    scenario = make_scenario(3, start_timeout="15s", **LOOSE)
+    old = scenario.member("etcd-3").id
+    scenario.cluster.kill(old)
+    first = await scenario.replace()
+    code, outcome = await failure(first)
+    assert (code, outcome.leaving) == ("StartTimeout", {"etcd-3": old})
+    assert outcome.reason.startswith("etcd-3 was removed, but etcd-9 has not joined")
 
-    async def listed() -> bool:
+    async def is_listed() -> bool:
         query = f"WorkflowId = '{first.id}' AND CloseTime IS NOT NULL"
-        return any([run async for run in made.client.list_workflows(query)])
+        return any([run async for run in scenario.client.list_workflows(query)])
 
-    await until(listed, "the first run in the list")
-    made.auto_start_learner()
-    assert (await (await made.replace()).result()).outcome == "replaced"
-    assert made.applied == ["remove", "add", "remove", "add", "promote"]
+    await until(is_listed, "the first run to appear in visibility")
+    scenario.auto_start_learner()
+    assert (await (await scenario.replace()).result()).outcome == "replaced"
+    assert scenario.applied == ["remove", "add", "remove", "add", "promote"]

@@ -1,4 +1,4 @@
-"""MEMBERFLOW_PLUGINS: plugins of Temporal's own kind, in the clients and workers of memberflow."""
+"""MEMBERFLOW_PLUGINS: Temporal SDK plugins in memberflow's clients and workers."""
 
 from __future__ import annotations
 
@@ -32,29 +32,29 @@ class Whisper:
 plugin = SimplePlugin("whisper", activities=[whisper], workflows=[Whisper])
 
 
-async def test_a_plugin_brings_workflows_and_activities(temporal, monkeypatch):
-    """They run in memberflow's workers, and the limits of its own workflows and activities are not theirs."""
+async def test_plugin_can_add_workflows_and_activities(temporal, monkeypatch):
+    """They run in memberflow's workers, without the restrictions on memberflow's own workflows and activities."""
     monkeypatch.setenv("MEMBERFLOW_PLUGINS", f" {__name__}:plugin ,")
     queue = f"plugin-{uuid4()}"
     client = Client(**{**temporal.config(), "plugins": read_settings().temporal["plugins"]})
     async with running_workers(make_workers(client, FakeClusters(queue), queue, [queue])):
-        told = await client.execute_workflow(Whisper.run, args=["PSST", "!"], id=queue, task_queue=queue)
-    assert told == "psst!"
+        result = await client.execute_workflow(Whisper.run, args=["PSST", "!"], id=queue, task_queue=queue)
+    assert result == "psst!"
 
 
 @pytest.mark.parametrize(
-    ("entry", "why"),
+    ("entry", "message"),
     [
-        ("nowhere:plugin", "'nowhere:plugin' cannot be loaded: ModuleNotFoundError: No module named 'nowhere'"),
+        ("nowhere:plugin", "(ModuleNotFoundError: No module named 'nowhere'"),
         (f"{__name__}:missing", "has no attribute 'missing'"),
-        ("not a name", "write package.module:object"),
-        (f"{__name__}:whisper", "is not a plugin of Temporal"),
+        ("not a name", "use the form package.module:object"),
+        (f"{__name__}:whisper", "is not a Temporal plugin"),
     ],
 )
-def test_a_plugin_that_cannot_be_used(monkeypatch, entry, why):
-    """The variable, the entry and the way out are named."""
+def test_unusable_plugin_is_reported(monkeypatch, entry, message):
+    """The error names the variable and the entry, and gives a remedy."""
     monkeypatch.setenv("MEMBERFLOW_PLUGINS", entry)
-    with pytest.raises(InvalidConfiguration, match=r"^MEMBERFLOW_PLUGINS: ") as refused:
+    with pytest.raises(InvalidConfiguration, match="MEMBERFLOW_PLUGINS") as refused:
         read_settings()
     assert entry in str(refused.value)
-    assert why in str(refused.value)
+    assert message in str(refused.value)

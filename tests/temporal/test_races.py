@@ -1,4 +1,4 @@
-"""A change that is blind, overtaken, or finds what somebody else did at an awkward moment."""
+"""Changes that lose contact with the cluster, or race with other changes and clients."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ import asyncio
 import pytest
 from temporalio import activity
 
+from memberflow.membership.codes import Code
 from memberflow.membership.etcd_errors import AUTH_ERRORS, EtcdError, Kind
 from memberflow.messages.requests import RemoveRequest
 from support.fake_etcd.faulty import FakeFault
@@ -25,223 +26,235 @@ from support.fake_etcd.scenarios import (
     waiting_join,
 )
 
-# ---- blind ----
+# ---- Failing status checks and denied requests ----
 
 
-async def test_the_quorum_is_lost_after_the_promote(make_scenario):
-    """Silence is no failure: it is promoted and not verified, and the turn is free again."""
-    made = make_scenario(2, **LOOSE)
-    made.auto_start_learner()
-    promote = made.cluster.promote
+async def test_quorum_loss_after_the_promotion_leaves_it_unverified(make_scenario):
+    """Unresponsive members do not make the join fail."""
+    scenario = make_scenario(2, **LOOSE)
+    scenario.auto_start_learner()
+    promote = scenario.cluster.promote
 
-    def promoted(member_id):
+    def promote_and_die(member_id):
         promote(member_id)
-        made.cluster.kill(member_id)
+        scenario.cluster.kill(member_id)
 
-    def then(_):
-        if "promote" in made.applied:
-            made.cluster.kill(made.member("etcd-2").id)
+    def kill_second_voter(_):
+        if "promote" in scenario.applied:
+            scenario.cluster.kill(scenario.member("etcd-2").id)
 
-    made.cluster.promote = promoted
-    after_status_check(made, then)
-    join = await made.join()
-    end = await join.result()
-    assert (end.outcome, end.verified) == ("promoted", False)
-    assert any("is not verified: cannot look" in warning for warning in end.warnings)
-
-
-async def test_a_split_view_is_one_again(make_scenario):
-    """The same command after a SplitView says so once more: the member still calls itself a learner."""
-    made = make_scenario(3)
-
-    def on_added(member):
-        made.cluster.start(member.id, "etcd-9")
-        made.cluster.misreporting_as_learner.add(member.id)
-
-    made.cluster.on_added = on_added
-    assert (await failure(await made.join()))[0] == "SplitView"
-    assert (await failure(await made.join()))[0] == "SplitView"
-    assert made.applied == ["add", "promote"]
-    made.cluster.misreporting_as_learner.clear()
-    assert (await (await made.join()).result()).outcome == "already-voter"
+    scenario.cluster.promote = promote_and_die
+    after_status_check(scenario, kill_second_voter)
+    join = await scenario.join()
+    outcome = await join.result()
+    assert (outcome.outcome, outcome.verified) == ("promoted", False)
+    assert Code.NOT_VERIFIED in outcome.warning_codes
+    assert any("could not be verified (status check failed" in warning for warning in outcome.warnings)
 
 
-async def test_a_split_view_in_a_replacement(make_scenario):
-    """Both halves stand, and it says nothing else."""
-    made = make_scenario(3, **LOOSE)
-    made.cluster.kill(made.member("etcd-3").id)
+async def test_split_view_is_reported_again_on_a_rerun(make_scenario):
+    """The member still reports itself as a learner."""
+    scenario = make_scenario(3)
 
     def on_added(member):
-        made.cluster.start(member.id, "etcd-9")
-        made.cluster.misreporting_as_learner.add(member.id)
+        scenario.cluster.start(member.id, "etcd-9")
+        scenario.cluster.misreporting_as_learner.add(member.id)
 
-    made.cluster.on_added = on_added
-    error, end = await failure(await made.replace())
-    assert error == "SplitView"
-    assert "not joined" not in end.reason
+    scenario.cluster.on_added = on_added
+    assert (await failure(await scenario.join()))[0] == "SplitView"
+    assert (await failure(await scenario.join()))[0] == "SplitView"
+    assert scenario.applied == ["add", "promote"]
+    scenario.cluster.misreporting_as_learner.clear()
+    assert (await (await scenario.join()).result()).outcome == "already-voter"
 
 
-async def test_cancelled_without_the_right_to_remove(make_scenario):
-    """Its learner stays, so it does not end as one that was taken back."""
-    made = make_scenario(3)
-    join = await made.join()
+async def test_split_view_in_a_replacement_is_not_reported_as_partial(make_scenario):
+    """Both the removal and the join took effect."""
+    scenario = make_scenario(3, **LOOSE)
+    scenario.cluster.kill(scenario.member("etcd-3").id)
+
+    def on_added(member):
+        scenario.cluster.start(member.id, "etcd-9")
+        scenario.cluster.misreporting_as_learner.add(member.id)
+
+    scenario.cluster.on_added = on_added
+    code, outcome = await failure(await scenario.replace())
+    assert code == "SplitView"
+    assert "has not joined" not in outcome.reason
+    assert "was not removed" not in outcome.reason
+
+
+async def test_cancel_fails_without_permission_to_remove_the_learner(make_scenario):
+    """The learner remains, so the outcome must not be `cancelled`."""
+    scenario = make_scenario(3)
+    join = await scenario.join()
     await wait_for_stage(join, "sync")
 
-    def remove(*_args, **_more):
+    def remove(*_args, **_kwargs):
         raise EtcdError(Kind.PermissionDenied, "etcdserver: permission denied")
 
-    right, made.etcd.remove = made.etcd.remove, remove
+    original_remove, scenario.etcd.remove = scenario.etcd.remove, remove
     await join.cancel()
-    error, end = await failure(join)
-    assert (error, end.outcome) == ("PermissionDenied", "failed")
-    assert "and it could not be taken back" in end.reason
-    assert (made.applied, made.added().name) == (["add"], "")
-    made.etcd.remove = right
-    made.cluster.start(made.added().id, "etcd-9")
-    end = await (await made.join()).result()
-    assert (end.outcome, made.applied) == ("promoted", ["add", "promote"])
+    code, outcome = await failure(join)
+    assert (code, outcome.outcome) == ("PermissionDenied", "failed")
+    assert "the rollback failed" in outcome.reason
+    assert (scenario.applied, scenario.added().name) == (["add"], "")
+    scenario.etcd.remove = original_remove
+    scenario.cluster.start(scenario.added().id, "etcd-9")
+    outcome = await (await scenario.join()).result()
+    assert (outcome.outcome, scenario.applied) == ("promoted", ["add", "promote"])
 
 
-@pytest.mark.parametrize("error", AUTH_ERRORS)
-async def test_each_refusal_of_the_caller_ends_an_act(make_scenario, error):
-    """No waiting helps: the looks succeed, so etcd knows the caller, and refuses it."""
-    made = make_scenario(3)
+@pytest.mark.parametrize("kind", AUTH_ERRORS)
+async def test_auth_error_is_not_retried(make_scenario, kind):
+    """Status checks succeed, so etcd is reachable and is rejecting the caller. Waiting would not help."""
+    scenario = make_scenario(3)
 
-    def add(*_args, **_more):
-        raise EtcdError(error, "etcdserver: refused")
+    def add(*_args, **_kwargs):
+        raise EtcdError(kind, "etcdserver: refused")
 
-    made.etcd.add_learner = add
-    name, end = await failure(await made.join())
-    assert (name, end.outcome, end.attempts) == (error.name, "failed", {"add": 1})
+    scenario.etcd.add_learner = add
+    code, outcome = await failure(await scenario.join())
+    assert (code, outcome.outcome, outcome.attempts) == (kind.name, "failed", {"add": 1})
 
 
-async def test_credentials_that_do_not_suffice_refuse_a_change_with_work_to_do(make_scenario):
-    """Before its turn. A change whose effect is there succeeds all the same."""
-    made = make_scenario(3)
+async def test_insufficient_credentials_refuse_only_a_change_that_must_mutate(make_scenario):
+    """The refusal comes before the lock. A change whose effect is already there still succeeds."""
+    scenario = make_scenario(3)
 
     def refuse():
         raise EtcdError(Kind.PermissionDenied, "etcdserver: permission denied")
 
-    made.etcd.check_access = refuse
-    name, end = await failure(await made.join())
-    assert (name, end.outcome, made.applied) == ("PermissionDenied", "refused", [])
-    end = await (await made.join("etcd-3")).result()
-    assert end.outcome == "already-voter"
+    scenario.etcd.check_access = refuse
+    code, outcome = await failure(await scenario.join())
+    assert (code, outcome.outcome, scenario.applied) == ("PermissionDenied", "refused", [])
+    outcome = await (await scenario.join("etcd-3")).result()
+    assert outcome.outcome == "already-voter"
 
 
-# ---- whose ----
+# ---- Ownership and ordering ----
 
 
-async def test_a_learner_that_an_unanswered_add_may_have_added(make_scenario):
-    """It came after the look behind the barrier: the member that was sent the add may have had it until then."""
-    made = make_scenario(3, (FakeFault("add_learner", 1, "recipient freezes"),), **LOOSE)
-    join = await made.join()
+async def test_learner_from_an_in_doubt_add_belongs_to_the_change(make_scenario):
+    """The learner appeared late, because the frozen recipient held the request until it was thawed."""
+    scenario = make_scenario(3, (FakeFault("add_learner", 1, "recipient freezes"),), **LOOSE)
+    join = await scenario.join()
     await wait_for_stage(join, "sync")
-    assert not any("was not added by this change" in warning for warning in (await view(join)).warnings)
+    assert Code.DONE_BY_OTHERS not in [warning.code for warning in (await view(join)).warnings]
     await join.cancel()
     await assert_cancelled(join)
-    assert (made.applied, len(made.cluster.members)) == (["add", "remove"], 3)
+    assert (scenario.applied, len(scenario.cluster.members)) == (["add", "remove"], 3)
 
 
-def blind_for(name, look):
-    """A look that fails in this activity."""
+def failing_in_activity(name, check_status):
+    """Wrap `check_status` so that it fails in the named activity."""
 
-    def looks(*args, **more):
-        return misconfigured() if activity.info().activity_type == name else look(*args, **more)
+    def check_or_fail(*args, **kwargs):
+        return misconfigured() if activity.info().activity_type == name else check_status(*args, **kwargs)
 
-    return looks
+    return check_or_fail
 
 
-async def test_a_learner_left_behind_while_others_had_the_turn(make_scenario):
-    """It is somebody else's. The join names the two commands for it, and waits until one was used."""
-    made = make_scenario(3, **LOOSE)
-    down = made.member("etcd-3")
-    made.cluster.kill(down.id)
-    join = await made.join()
+async def test_learner_orphaned_while_the_lock_was_released_is_foreign(make_scenario):
+    """The join shows the commands that finish or remove it, and waits until one has been run."""
+    scenario = make_scenario(3, **LOOSE)
+    down = scenario.member("etcd-3")
+    scenario.cluster.kill(down.id)
+    join = await scenario.join()
     await wait_for_stage(join, "add")
-    look, made.etcd.check_status = made.etcd.check_status, blind_for("wait_for_cluster", made.etcd.check_status)
-    made.cluster.revive(down.id)
-    other = await made.join("gone")
+    check_status, scenario.etcd.check_status = (
+        scenario.etcd.check_status,
+        failing_in_activity("wait_for_cluster", scenario.etcd.check_status),
+    )
+    scenario.cluster.revive(down.id)
+    other = await scenario.join("orphan")
     await wait_for_member_env(other)
-    left = made.added().id
+    learner_id = scenario.added().id
     await other.terminate()
-    made.auto_start_learner()
-    made.etcd.check_status = look
+    scenario.auto_start_learner()
+    scenario.etcd.check_status = check_status
 
-    async def names_it():
-        told = (await view(join)).waiting_for
-        return f"`memberflow remove {made.name} {left}`" in told and "`memberflow join" in told
+    async def names_the_learner():
+        message = (await view(join)).waiting_for
+        return f"`memberflow remove {scenario.name} {learner_id}`" in message and "`memberflow join" in message
 
-    await until(names_it, "the join to name the learner")
-    assert (await (await made.start(RemoveRequest(cluster=made.name, member=left))).result()).outcome == "removed"
-    assert ((await join.result()).outcome, made.applied) == ("promoted", ["add", "remove", "add", "promote"])
+    await until(names_the_learner, "the join to name the learner")
+    assert (
+        await (await scenario.start(RemoveRequest(cluster=scenario.name, member=learner_id))).result()
+    ).outcome == "removed"
+    assert ((await join.result()).outcome, scenario.applied) == ("promoted", ["add", "remove", "add", "promote"])
 
 
-async def test_a_learner_whose_peer_url_was_mended_is_still_ours(make_scenario):
-    """Its ID is what it is known by. It is not added again, and a cancel takes it back."""
-    made = make_scenario(3)
-    join = await waiting_join(made)
-    made.added().peer_urls = (url("mended"),)
+async def test_learner_with_an_updated_peer_url_is_still_rolled_back(make_scenario):
+    """The change identifies it by its member ID, and does not add it again."""
+    scenario = make_scenario(3)
+    join = await waiting_join(scenario)
+    scenario.added().peer_urls = (url("updated"),)
     await join.cancel()
     await assert_cancelled(join)
-    assert made.applied == ["add", "remove"]
+    assert scenario.applied == ["add", "remove"]
 
 
-async def test_a_replacement_is_judged_again_with_its_turn(make_scenario):
-    """The member ahead starts under the new name: nothing is removed for a join that can't happen."""
-    made = make_scenario(4, **LOOSE)
-    made.cluster.kill(made.member("etcd-3").id)
-    ahead = await made.join("etcd-8")
+async def test_replacement_repeats_its_preflight_after_queuing(make_scenario):
+    """The member ahead of it starts under the new name. Nothing is removed for a join that cannot succeed."""
+    scenario = make_scenario(4, **LOOSE)
+    scenario.cluster.kill(scenario.member("etcd-3").id)
+    ahead = await scenario.join("etcd-8")
     await wait_for_stage(ahead, "sync")
-    replace = await made.replace(at=url("elsewhere"))
-    await wait_for_stage(replace, "lock")
-    made.cluster.start(made.added().id, "etcd-9")
+    replacement = await scenario.replace(at=url("elsewhere"))
+    await wait_for_stage(replacement, "lock")
+    scenario.cluster.start(scenario.added().id, "etcd-9")
     assert (await ahead.result()).outcome == "promoted"
-    error, end = await failure(replace)
-    assert (error, end.outcome, made.applied) == ("NameConflict", "refused", ["add", "promote"])
+    code, outcome = await failure(replacement)
+    assert (code, outcome.outcome, scenario.applied) == ("NameConflict", "refused", ["add", "promote"])
 
 
-async def test_a_replacement_goes_on_after_a_run_that_did_nothing(make_scenario):
-    """What the first run began with is remembered across one that was refused at its first look."""
-    made = make_scenario(2, (FakeFault("remove", None, "connection refused"),))
-    made.auto_start_learner()
-    first = await made.replace("etcd-2")
+async def test_replacement_resumes_after_a_run_that_did_nothing(make_scenario):
+    """The first run's progress is remembered across a run that failed in its preflight."""
+    scenario = make_scenario(2, (FakeFault("remove", None, "connection refused"),))
+    scenario.auto_start_learner()
+    first = await scenario.replace("etcd-2")
     await wait_for_stage(first, "remove")
     await first.cancel()
-    assert (await failure(first))[1].reason.startswith("new joined, old not removed")
-    made.etcd._faults = (FakeFault("check_status", None, "fails"),)
-    look, made.etcd.check_status = made.etcd.check_status, misconfigured
-    assert (await failure(await made.replace("etcd-2")))[0] == "InvalidConfiguration"
-    made.etcd._faults, made.etcd.check_status = (), look
-    end = await (await made.replace("etcd-2")).result()
-    assert (end.outcome, made.applied) == ("replaced", ["add", "promote", "remove"])
+    assert (await failure(first))[1].reason.startswith("etcd-9 has joined, but etcd-2 was not removed")
+    scenario.etcd._faults = (FakeFault("check_status", None, "fails"),)
+    check_status, scenario.etcd.check_status = scenario.etcd.check_status, misconfigured
+    assert (await failure(await scenario.replace("etcd-2")))[0] == "InvalidConfiguration"
+    scenario.etcd._faults, scenario.etcd.check_status = (), check_status
+    outcome = await (await scenario.replace("etcd-2")).result()
+    assert (outcome.outcome, scenario.applied) == ("replaced", ["add", "promote", "remove"])
 
 
-async def test_a_member_that_leaves_while_its_removal_is_in_line(make_scenario):
-    """Another client was faster: the removal ends well, and names the member all the same."""
-    made = make_scenario(4, **LOOSE)
-    join = await waiting_join(made)
+async def test_member_removed_while_its_removal_is_queued(make_scenario):
+    """Another client was faster. The removal succeeds, and still reports the member's ID."""
+    scenario = make_scenario(4, **LOOSE)
+    join = await waiting_join(scenario)
     removals = [
-        await made.start(RemoveRequest(cluster=made.name, member=name, ignore_missing=True))
+        await scenario.start(RemoveRequest(cluster=scenario.name, member=name, ignore_missing=True))
         for name in ("etcd-3", "etcd-4")
     ]
     for removal in removals:
         await wait_for_stage(removal, "lock")
-    gone, left = made.member("etcd-3").id, made.member("etcd-4").id
-    made.cluster.remove(gone)
+    removed_id, other_id = scenario.member("etcd-3").id, scenario.member("etcd-4").id
+    scenario.cluster.remove(removed_id)
     await join.cancel()
-    ends = [await asyncio.wait_for(removal.result(), 30) for removal in removals]
-    assert [(end.outcome, end.member_id) for end in ends] == [("already-removed", gone), ("removed", left)]
+    outcomes = [await asyncio.wait_for(removal.result(), 30) for removal in removals]
+    assert [(outcome.outcome, outcome.member_id) for outcome in outcomes] == [
+        ("already-removed", removed_id),
+        ("removed", other_id),
+    ]
 
 
-async def test_a_removal_that_comes_between_the_halves_of_a_replacement(make_scenario):
-    """Three voters must stay, and there are three for a while. It is judged once it has the turn."""
-    made = make_scenario(4)
-    made.cluster.kill(made.member("etcd-4").id)
-    replacement = await made.replace("etcd-4")
+async def test_removal_queued_during_a_replacement_is_evaluated_with_the_lock(make_scenario):
+    """Only three voters exist while it is queued, which is min_voters. There are four once it holds the lock."""
+    scenario = make_scenario(4)
+    scenario.cluster.kill(scenario.member("etcd-4").id)
+    replacement = await scenario.replace("etcd-4")
     await wait_for_stage(replacement, "sync")
-    removal = await made.start(RemoveRequest(cluster=made.name, member="etcd-3"))
-    await wait_until_queued(made, 1)
-    made.cluster.start(made.added().id, "etcd-9")
+    removal = await scenario.start(RemoveRequest(cluster=scenario.name, member="etcd-3"))
+    await wait_until_queued(scenario, 1)
+    scenario.cluster.start(scenario.added().id, "etcd-9")
     assert [(await change.result()).outcome for change in (replacement, removal)] == ["replaced", "removed"]
-    assert (await failure(await made.start(RemoveRequest(cluster=made.name, member="etcd-2"))))[0] == "TooFewVoters"
+    assert (await failure(await scenario.start(RemoveRequest(cluster=scenario.name, member="etcd-2"))))[
+        0
+    ] == "TooFewVoters"

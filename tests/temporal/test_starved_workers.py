@@ -1,4 +1,4 @@
-"""A worker that gets no processor for a while, or whose machine was paused."""
+"""A worker that is starved of CPU, or whose machine was suspended."""
 
 from __future__ import annotations
 
@@ -14,23 +14,21 @@ from support.fake_etcd.faulty import FakeClusters
 
 @workflow.defn(sandboxed=False)
 class Slow:
-    """Its answer takes longer than the SDK lets a step of a workflow last."""
+    """Its query handler blocks for longer than the SDK's deadlock detector allows."""
 
     @workflow.run
     async def run(self) -> None:
-        """Never ends."""
         await workflow.wait_condition(lambda: False)
 
     @workflow.query
     def progress(self) -> str:
-        """Comes late."""
         time.sleep(2.5)
         return "late"
 
 
 @pytest.mark.timeout(60)
-async def test_a_slow_step_is_not_taken_for_a_deadlock(temporal, monkeypatch):
-    """The SDK would break it off, and now and then never go on with that workflow."""
+async def test_slow_workflow_task_is_not_treated_as_a_deadlock(temporal, monkeypatch):
+    """The SDK would interrupt the task, and would occasionally never resume that workflow."""
     monkeypatch.setattr(worker, "WORKFLOWS", (Slow,))
     queue = f"slow-{uuid4()}"
     async with worker.running_workers(worker.make_workers(temporal, FakeClusters(queue), queue, [queue])):

@@ -1,4 +1,4 @@
-"""What Temporal's UI shows of a change and of the turns."""
+"""What the Temporal UI shows for a change."""
 
 from __future__ import annotations
 
@@ -12,55 +12,56 @@ from temporalio.client import WorkflowFailureError
 from memberflow.membership.policy import Policy
 from memberflow.messages.ids import change_id
 from memberflow.messages.requests import JoinRequest, RemoveRequest
+from support.checks.histories import scheduled_activities
 from support.fake_etcd.cluster import FakeCluster
 from support.fake_etcd.scenarios import assert_cancelled, until, wait_for_stage
 from support.faults.throttle import Throttle
 
 
-async def details(handle):
-    """The text on the page of a workflow."""
-    told = await handle.query("__temporal_workflow_metadata", result_type=WorkflowMetadata)
-    return told.current_details
+async def current_details(handle):
+    """Return the text of the workflow's User Metadata tab."""
+    metadata = await handle.query("__temporal_workflow_metadata", result_type=WorkflowMetadata)
+    return metadata.current_details
 
 
-async def test_a_refusal_reads_as_its_reason_and_the_next_step(make_scenario):
-    """Not as a Python stack trace with the paths of the worker's machine."""
-    made = make_scenario(3, min_voters=3)
-    removal = await made.start(RemoveRequest(cluster=made.name, member="etcd-3"))
+async def test_refusal_shows_its_reason_and_next_step(make_scenario):
+    """It has no Python stack trace, which would expose paths on the worker's machine."""
+    scenario = make_scenario(3, min_voters=3)
+    removal = await scenario.start(RemoveRequest(cluster=scenario.name, member="etcd-3"))
     with pytest.raises(WorkflowFailureError) as refused:
         await removal.result()
     failure = refused.value.cause.failure
     reason, hint, runbook = failure.message.splitlines()
     assert "min_voters" in reason
     assert hint.startswith("Next: ")
-    assert runbook == "Runbook: docs/runbook.md#a-change-is-refused"
+    assert runbook == "Runbook: docs/runbook.md#toofewvoters"
     assert (failure.stack_trace, failure.HasField("cause")) == ("", False)
-    shown = await details(removal)
-    assert "**Ended:** refused (`TooFewVoters`)" in shown
-    assert "**Why:** " in shown
-    assert "docs/runbook.md#a-change-is-refused" in shown
+    details = await current_details(removal)
+    assert "**Outcome:** refused (`TooFewVoters`)" in details
+    assert "**Reason:** " in details
+    assert "docs/runbook.md#toofewvoters" in details
 
 
-async def test_a_success_shows_its_end(make_scenario):
-    """The page says how it ended, without a payload being opened."""
-    made = make_scenario(3)
-    made.auto_start_learner_as("etcd-9")
-    join = await made.join("etcd-9")
+async def test_success_shows_its_outcome(make_scenario):
+    """The outcome is visible without opening a payload."""
+    scenario = make_scenario(3)
+    scenario.auto_start_learner_as("etcd-9")
+    join = await scenario.join("etcd-9")
     await join.result()
-    assert "**Ended:** promoted" in await details(join)
+    assert "**Outcome:** promoted" in await current_details(join)
 
 
-async def test_a_cancel_shows_its_reason(make_scenario):
-    """Temporal keeps it in an event that a person would have to look for."""
-    waiting = await make_scenario(3).join("etcd-9")
-    await wait_for_stage(waiting, "sync")
-    await waiting.cancel(reason="cancelled by a test")
-    await assert_cancelled(waiting)
-    assert "**Why:** cancelled by a test" in await details(waiting)
+async def test_cancellation_shows_its_reason(make_scenario):
+    """Temporal itself keeps the reason only in a history event."""
+    join = await make_scenario(3).join("etcd-9")
+    await wait_for_stage(join, "sync")
+    await join.cancel(reason="cancelled by a test")
+    await assert_cancelled(join)
+    assert "**Reason:** cancelled by a test" in await current_details(join)
 
 
-async def test_in_the_ui_a_join_reads_without_opening_a_payload(harness, temporal):
-    """Summary, live details, plain activity summaries, descriptions on every handler."""
+async def test_join_is_readable_without_opening_a_payload(harness, temporal):
+    """It has a summary, live details, plain-text activity summaries, and a description for every handler."""
     cluster = harness.cluster()
     new = cluster.new_member()
     join = cluster.join(new)
@@ -68,31 +69,28 @@ async def test_in_the_ui_a_join_reads_without_opening_a_payload(harness, tempora
     workflow_id = cluster.workflow_id(new)
     handle = temporal.get_workflow_handle(workflow_id)
 
-    async def waits_for_it():
-        return "**Waits for:** member" in await details(handle)
+    async def shows_the_wait():
+        return f"**Waiting for:** waiting for {new.name} to start" in await current_details(handle)
 
-    await until(waits_for_it, "the details of the wait", 60)
-    described = await handle.describe()
-    assert f"{new.name} joins {cluster.name}" == await described.static_summary()
-    assert "- **sync: now**" in await details(handle)
+    await until(shows_the_wait, "the details of the wait", 60)
+    description = await handle.describe()
+    assert await description.static_summary() == f"Add {new.name} to {cluster.name}"
+    assert "- **sync: in progress**" in await current_details(handle)
     metadata = harness.metadata(workflow_id)["definition"]
     for kind in ("queryDefinitions", "signalDefinitions"):
         for handler in metadata[kind]:
             assert handler.get("description") or handler["name"].startswith("__"), handler
     await asyncio.to_thread(join.start_member)
     assert (await asyncio.to_thread(join.wait)).code == 0
-    assert "- verify: done" in await details(handle)
-    summaries = [
-        (await temporal.data_converter.decode([event.user_metadata.summary]))[0]
-        async for event in handle.fetch_history_events()
-        if event.HasField("activity_task_scheduled_event_attributes")
-    ]
-    assert f"{new.name}: promote, attempt 1" in summaries
-    assert all(new.name in summary and not set("*`|") & set(summary) for summary in summaries)
+    assert "- verify-promotion: done" in await current_details(handle)
+    summaries = [summary for _, summary in scheduled_activities(harness.executions.history(workflow_id))]
+    assert f"Promote {new.name} (attempt 1)" in summaries
+    assert [summary for summary in summaries if new.name not in summary] == ["Run the preflight checks"]
+    assert not any(set("*`|") & set(summary) for summary in summaries)
 
 
-async def test_the_details_tell_how_far_a_long_sync_is(harness, temporal):
-    """A snapshot has no percent, only its size and time; both reach the details while it is under way."""
+async def test_details_show_snapshot_progress(harness, temporal):
+    """A snapshot has a size and an elapsed time but no percentage. The details show them during the transfer."""
     cluster = harness.cluster()
     await asyncio.to_thread(cluster.fill, 30)
     new = cluster.new_member()
@@ -103,43 +101,43 @@ async def test_the_details_tell_how_far_a_long_sync_is(harness, temporal):
     await asyncio.to_thread(join.start_member)
     workflow_id = cluster.workflow_id(new)
 
-    async def is_told():
-        return "MB under way" in await details(temporal.get_workflow_handle(workflow_id))
+    async def shows_the_snapshot():
+        return "MB snapshot, " in await current_details(temporal.get_workflow_handle(workflow_id))
 
-    await until(is_told, "the snapshot in the details", 60)
-    heard = await asyncio.to_thread(harness.heartbeat, workflow_id)
-    assert "receiving snapshot" in heard
+    await until(shows_the_snapshot, "the snapshot in the details", 60)
+    heartbeat = await asyncio.to_thread(harness.heartbeat, workflow_id)
+    assert "receiving snapshot" in heartbeat
     assert (await asyncio.to_thread(join.wait)).code == 0
 
 
-async def test_the_percent_of_replication_is_in_the_heartbeat(temporal, fake_worker):
-    """The number that the server itself divides, and an estimate of what is left."""
+async def test_heartbeat_has_the_replication_percentage(temporal, fake_worker):
+    """It is computed from the same log indexes that etcd compares."""
     clusters, queue = fake_worker
     name = f"c-{uuid4()}"
     cluster = clusters.add(name, FakeCluster(3), Policy())
 
-    def slow(member):
+    def replicate_slowly(member):
         member.name, member.alive = "etcd-4", True
         cluster.sync = lambda: setattr(member, "match", min(cluster.index, member.match + 1))
 
     cluster.index = 5000
     for voter in cluster.voters():
         voter.match = 5000
-    cluster.on_added = slow
+    cluster.on_added = replicate_slowly
     request = JoinRequest(cluster=name, name="etcd-4", peer_urls=("http://etcd-4:2380",))
     handle = await temporal.start_workflow(
         "JoinMember", request, id=change_id(name, "join", "etcd-4"), task_queue=queue
     )
 
-    async def percent():
+    async def progress_with_percent():
         for pending in (await handle.describe()).raw_description.pending_activities:
             payloads = pending.heartbeat_details.payloads
-            told = (await temporal.data_converter.decode(payloads))[0] if payloads else None
-            if isinstance(told, dict) and told.get("percent"):
-                return told
+            progress = (await temporal.data_converter.decode(payloads))[0] if payloads else None
+            if isinstance(progress, dict) and progress.get("percent"):
+                return progress
         return None
 
-    told = await until(percent, "the percent in the heartbeat")
-    assert ("replicating", cluster.index) == (told["phase"], told["target"])
-    assert 0 < told["percent"] < 100
+    progress = await until(progress_with_percent, "the percentage in the heartbeat")
+    assert ("replicating", cluster.index) == (progress["phase"], progress["target"])
+    assert 0 < progress["percent"] < 100
     await handle.terminate()

@@ -1,49 +1,49 @@
-"""A name that leads to another cluster for a while: an edited clusters file, a DNS name that moved."""
+"""The endpoints temporarily lead to a different cluster, because of an edited clusters file or a DNS change."""
 
 from __future__ import annotations
 
 from support.fake_etcd.scenarios import assert_cancelled, until
 
 
-async def looks_fail(made, handle) -> None:
-    """The change looks at another cluster, and goes on trying."""
-    looks = made.etcd.counts["check_status"]
-    await until(lambda: _more_than(made, looks + 2), "failed looks")
+async def assert_retries_status_checks(scenario, handle) -> None:
+    """Wait for several more status checks, and assert that the change is still running."""
+    count = scenario.etcd.counts["check_status"]
+    await until(lambda: _has_more_checks_than(scenario, count + 2), "failed status checks")
     assert (await handle.describe()).status.name == "RUNNING"
 
 
-async def _more_than(made, looks) -> bool:
-    return made.etcd.counts["check_status"] > looks
+async def _has_more_checks_than(scenario, count) -> bool:
+    return scenario.etcd.counts["check_status"] > count
 
 
-async def test_a_sync_outlasts_another_cluster(make_scenario):
-    """Its learner is not forgotten, and becomes a voter when the name leads back."""
-    made = make_scenario()
-    own = made.cluster.cluster_id
-    made.cluster.on_added = lambda member: setattr(made.cluster, "cluster_id", "beef")
-    join = await made.join()
-    await until(lambda: _is_there(made), "the learner")
-    await looks_fail(made, join)
-    made.cluster.cluster_id = own
-    made.cluster.start(made.added().id, "etcd-9")
+async def test_sync_continues_once_the_right_cluster_is_back(make_scenario):
+    """The change keeps track of its learner, and then promotes it."""
+    scenario = make_scenario()
+    cluster_id = scenario.cluster.cluster_id
+    scenario.cluster.on_added = lambda member: setattr(scenario.cluster, "cluster_id", "beef")
+    join = await scenario.join()
+    await until(lambda: _has_added(scenario), "the learner")
+    await assert_retries_status_checks(scenario, join)
+    scenario.cluster.cluster_id = cluster_id
+    scenario.cluster.start(scenario.added().id, "etcd-9")
     assert (await join.result()).outcome == "promoted"
-    assert made.applied == ["add", "promote"]
+    assert scenario.applied == ["add", "promote"]
 
 
-async def _is_there(made) -> bool:
-    return bool(made.applied)
+async def _has_added(scenario) -> bool:
+    return bool(scenario.applied)
 
 
-async def test_another_cluster_is_no_evidence_in_a_rollback(make_scenario):
-    """Cancelled meanwhile, the change neither says that its learner is gone nor touches anything."""
-    made = make_scenario()
-    own = made.cluster.cluster_id
-    made.cluster.on_added = lambda member: setattr(made.cluster, "cluster_id", "beef")
-    join = await made.join()
-    await until(lambda: _is_there(made), "the learner")
+async def test_rollback_ignores_the_wrong_cluster(make_scenario):
+    """A cancelled change neither concludes that its learner is gone nor sends any request."""
+    scenario = make_scenario()
+    cluster_id = scenario.cluster.cluster_id
+    scenario.cluster.on_added = lambda member: setattr(scenario.cluster, "cluster_id", "beef")
+    join = await scenario.join()
+    await until(lambda: _has_added(scenario), "the learner")
     await join.cancel()
-    await looks_fail(made, join)
-    assert made.applied == ["add"]
-    made.cluster.cluster_id = own
+    await assert_retries_status_checks(scenario, join)
+    assert scenario.applied == ["add"]
+    scenario.cluster.cluster_id = cluster_id
     await assert_cancelled(join)
-    assert made.applied == ["add", "remove"]
+    assert scenario.applied == ["add", "remove"]

@@ -1,4 +1,4 @@
-"""Extracts all text that Temporal stores for a workflow."""
+"""Extracts payloads and summaries from workflow histories."""
 
 from __future__ import annotations
 
@@ -27,3 +27,21 @@ def payloads(node: Any) -> Iterator[str]:
         case list():
             for value in node:
                 yield from payloads(value)
+
+
+def scheduled_activities(events: list[dict[str, Any]]) -> list[tuple[str, str | None]]:
+    """Return the type and the summary of each scheduled activity, given history events in Temporal's JSON format."""
+    return [
+        (attributes["activityType"]["name"], _summary(event))
+        for event in events
+        if (attributes := event.get("activityTaskScheduledEventAttributes"))
+    ]
+
+
+def timer_summaries(events: list[dict[str, Any]]) -> list[str | None]:
+    """Return the summary of each timer, or None for a timer without one."""
+    return [_summary(event) for event in events if "timerStartedEventAttributes" in event]
+
+
+def _summary(event: dict[str, Any]) -> str | None:
+    return next(map(json.loads, payloads(event.get("userMetadata", {}).get("summary"))), None)
