@@ -22,7 +22,7 @@ except KeyboardInterrupt:
 
 
 def main() -> None:
-    """Run the command, and exit with its exit code, bypassing interpreter shutdown (see `end_process`)."""
+    """Run the command, and exit with its exit code, bypassing interpreter shutdown (see `exit_immediately`)."""
     sys.stdout, sys.stderr = sys.stdout or StringIO(), sys.stderr or StringIO()  # None if the caller closed them
     output_mode.format = requested_format(sys.argv[1:])
     try:

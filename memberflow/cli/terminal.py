@@ -26,6 +26,7 @@ _SPINNER_DELAY = 0.7
 # Commands are quoted in backticks. They must remain pasteable, so they are not wrapped like prose.
 _COMMAND = re.compile(r"`[^`]+`")
 _TRAILING_COMMAND = re.compile(r"(.*:) `([^`]+)`", re.DOTALL)
+_EMBEDDED_COMMAND = re.compile(r" ?`(memberflow \w+ [^`]+)`[,.;]? ?")
 _BYTE_UNITS = {"GB": 1e9, "MB": 1e6, "kB": 1e3}
 _NO_BREAK_SPACE = "\N{NO-BREAK SPACE}"
 
@@ -87,10 +88,21 @@ def error_to_json(error: CommandError) -> dict[str, Any]:
 
 
 def print_hint(hint: str | None, *, to_stdout: bool = False) -> None:
-    """Print "Next: <hint>", unless the hint is empty. A final command after a colon goes on a line of its own."""
+    """
+    Print "Next: <hint>", unless the hint is empty.
+
+    A final command after a colon goes on a line of its own. On a terminal, so does each of several commands.
+    """
     if not hint:
         return
     stream = sys.stdout if to_stdout else sys.stderr
+    if stream.isatty() and len(_EMBEDDED_COMMAND.findall(hint)) > 1:
+        for index, part in enumerate(_EMBEDDED_COMMAND.split(f"Next: {hint}")):
+            if index % 2:
+                print(f"  {escape_control_chars(part)}", file=stream, flush=True)
+            elif part:
+                _print_wrapped(part, stream, 0)
+        return
     match = _TRAILING_COMMAND.fullmatch(hint)
     _print_wrapped(f"Next: {match[1] if match else hint}", stream, 0)
     if match:

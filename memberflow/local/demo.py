@@ -18,7 +18,7 @@ from memberflow.local.processes import free_port, start_python
 CLUSTER = "demo"
 NEW_MEMBER = "etcd-4"
 
-# Seconds. etcd rejects membership changes until the members have been connect_to_temporal for 5 s (HealthInterval in
+# Seconds. etcd rejects membership changes until the members have been connected for 5 s (HealthInterval in
 # server/etcdserver/server.go). The rest is a margin.
 _HEALTH_INTERVAL = 5.3
 

@@ -110,7 +110,8 @@ class Supervisor:
         self.clients.add(client)
         self.last_activity = time.monotonic()
         client.write(json.dumps(self.info).encode() + b"\n")
-        with suppress(ConnectionError):
+        # This task is cancelled at shutdown. Python 3.11 logs a traceback for a handler that ends as cancelled.
+        with suppress(ConnectionError, asyncio.CancelledError):
             while request := await reader.read(16):
                 self.idle_timeout = math.inf  # both `keep` and `stop` disable the idle timeout
                 if request == b"stop":

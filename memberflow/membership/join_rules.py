@@ -85,7 +85,7 @@ def evaluate_add(status: ClusterStatus, context: StepContext) -> Verdict:
             return Refuse(
                 f"the name {context.name} is already used by {member.label} at {', '.join(member.peer_urls)}",
                 "if you mean that member, give its peer URL exactly as etcd lists it. Otherwise choose another name, "
-                "or use `memberflow replace`",
+                f"or replace it: `memberflow replace {context.cluster} {member.id} {context.name} --peer-url URL`",
                 Failure.NAME_CONFLICT,
             )
     return evaluate_supported(status) or _evaluate_add_readiness(status, context)

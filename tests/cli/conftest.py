@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 from dedicated_worker import DedicatedWorker
+from pseudo_terminal import InteractiveCommand
 
 
 @pytest.fixture
@@ -13,3 +14,17 @@ def dedicated(harness, tmp_path):
     dedicated.start()
     yield dedicated
     dedicated.stop()
+
+
+@pytest.fixture
+def interactive(harness, tmp_path):
+    """Yield a function that starts a command on a terminal, with `tmp_path` as its working directory."""
+    commands = []
+
+    def start(*args, stdin=None):
+        commands.append(InteractiveCommand(harness.env, *args, cwd=tmp_path, stdin=stdin))
+        return commands[-1]
+
+    yield start
+    for command in commands:
+        command.close()

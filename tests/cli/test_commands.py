@@ -1,4 +1,4 @@
-"""The command line: exit codes, JSON, and what is said when something is missing."""
+"""Exit codes, JSON output, and error messages for invalid usage and configuration."""
 
 from __future__ import annotations
 
@@ -17,17 +17,16 @@ from support.fake_etcd.scenarios import wait_for_member_env
 from support.harness.core import eventually
 from support.harness.worker_process import WorkerProcess
 
-# Seconds within which something missing must be said, Python's start included.
-SOON = 30
+# Seconds within which a missing dependency must be reported, including interpreter startup.
+FAIL_FAST_TIMEOUT = 30
 
 
 def test_version(harness):
-    """That of the package."""
     assert harness.run("--version").stdout == f"memberflow {version('memberflow')}\n"
 
 
 @pytest.mark.parametrize(
-    ("args", "told"),
+    ("args", "message"),
     [
         (("join", "prod"), "Missing argument"),
         (("replace", "prod", "a", "n"), "Missing option"),
@@ -37,74 +36,72 @@ def test_version(harness):
         (("join", "prod", "n", "--peer-url", "http://a:1", "--timeout", "soon"), "not a duration"),
         (("join", "prod", "n", "--peer-url", "http://a:1", "--no-wait", "--env-file", "x"), "--no-wait"),
         (("join", "prod", "n", "--peer-url", "http://a:1", "--env-file", "/no/such/x"), "no such directory"),
-        (("watch", "prod", "nobody"), "no change of nobody"),
-        (("watch", "prod", "nobody", "--operation", "eat"), "--operation: 'eat'"),
-        (("cancel", "prod", "--operation", "join"), "--operation chooses among the changes of one member"),
-        (("join", "prod", "n", "--peer-url", "http://a:1", "--env-file", "/proc/x"), "/proc/x can't be written"),
-        (("join", "prod", "n", "--peer-url", "http://a:1", "--env-file", "/tmp"), "/tmp is there, and is no file"),
-        (("join", "prod", "n", "--peer-url", "http://a:1", "--env-file", "/dev/null"), "/dev/null is there, and is no"),
-        (("env", "prod", "n", "--operation", "remove"), "--operation: 'remove'"),
+        (("watch", "prod", "nobody"), "no change for nobody"),
+        (("watch", "prod", "nobody", "--operation", "eat"), "unknown --operation 'eat'"),
+        (("cancel", "prod", "--operation", "join"), "--operation requires a member name"),
+        (("join", "prod", "n", "--peer-url", "http://a:1", "--env-file", "/proc/x"), "cannot write /proc/x"),
+        (("join", "prod", "n", "--peer-url", "http://a:1", "--env-file", "/tmp"), "/tmp exists and is not a regular"),
+        (("join", "prod", "n", "--peer-url", "http://a:1", "--env-file", "/dev/null"), "/dev/null exists and is not"),
+        (("env", "prod", "n", "--operation", "remove"), "unknown --operation 'remove'"),
         (("changes", "a'b"), "not a valid name"),
         (("nonsense",), "No such command"),
     ],
 )
-def test_bad_usage(harness, args, told):
-    """Exit 2, and the message names what is wrong; with --json on stdout too."""
+def test_invalid_usage_exits_with_2(harness, args, message):
+    """The message names the mistake. With --json, it is also printed on stdout."""
     commands = harness.command(*args), harness.command(*args, "--json")
-    end, as_json = (command.wait() for command in commands)
-    assert (end.code, end.stdout) == (2, ""), end
-    assert told in " ".join(end.stderr.split())
+    result, as_json = (command.wait() for command in commands)
+    assert (result.code, result.stdout) == (2, ""), result
+    assert message in " ".join(result.stderr.split())
     assert (as_json.code, as_json.json["code"]) == (2, 2), as_json
-    assert told in as_json.json["error"]
+    assert message in as_json.json["error"]
 
 
-def test_no_temporal(harness):
-    """Said within seconds, with exit 3."""
-    lab_env = {**clean_environment(), "TEMPORAL_ADDRESS": f"127.0.0.1:{free_port()}"}
-    started = time.monotonic()
-    end = harness.run("join", "prod", "n", "--peer-url", "http://a:1", "--json", env=lab_env)
-    assert (end.code, end.json["code"]) == (3, 3), end
-    assert "is out of reach" in end.json["error"]
-    assert end.json["error"] in end.stderr
-    assert time.monotonic() - started < SOON
+def test_unreachable_temporal_fails_fast(harness):
+    env = {**clean_environment(), "TEMPORAL_ADDRESS": f"127.0.0.1:{free_port()}"}
+    started_at = time.monotonic()
+    result = harness.run("join", "prod", "n", "--peer-url", "http://a:1", "--json", env=env)
+    assert (result.code, result.json["code"]) == (3, 3), result
+    assert "is unreachable" in result.json["error"]
+    assert result.json["error"] in result.stderr
+    assert time.monotonic() - started_at < FAIL_FAST_TIMEOUT
 
 
-def test_no_worker(harness):
-    """Said within seconds, with exit 3, and nothing is started."""
+def test_missing_worker_fails_fast_and_starts_nothing(harness):
     env = {**harness.env, "MEMBERFLOW_TASK_QUEUE": "nobody-polls-this"}
-    started = time.monotonic()
-    end = harness.run("join", "prod", "n", "--peer-url", "http://a:1", "--json", env=env)
-    assert (end.code, end.json["code"]) == (3, 3), end
-    assert "no worker polls the task queue 'nobody-polls-this'" in end.json["error"]
-    assert time.monotonic() - started < SOON
+    started_at = time.monotonic()
+    result = harness.run("join", "prod", "n", "--peer-url", "http://a:1", "--json", env=env)
+    assert (result.code, result.json["code"]) == (3, 3), result
+    assert "no worker is polling task queue 'nobody-polls-this'" in result.json["error"]
+    assert time.monotonic() - started_at < FAIL_FAST_TIMEOUT
     assert harness.run("watch", "prod", "n").code == 2
 
 
 @pytest.mark.parametrize(
-    ("env", "told"),
+    ("env", "message"),
     [
         ({"TEMPORAL_CONFIG_FILE": "/no/such/file"}, "TEMPORAL_CONFIG_FILE"),
-        ({"TEMPORAL_PROFILE": "nobody"}, "Temporal's configuration"),
+        ({"TEMPORAL_PROFILE": "nobody"}, "invalid Temporal configuration"),
     ],
 )
-def test_a_wrong_configuration_of_temporal(harness, env, told):
-    """Exit 2, in `doctor` as a row; the SDK alone would have ignored a missing file in silence."""
-    end = harness.run("status", "prod", env={**harness.env, **env})
-    assert (end.code, told in end.stderr) == (2, True), end
-    end = harness.run("doctor", "--json", env={**harness.env, **env})
-    assert end.code == 2, end
-    [row] = end.json["checks"]
-    assert (row["check"], row["ok"], told in row["verdict"]) == ("configuration", False, True)
+def test_invalid_temporal_configuration_exits_with_2(harness, env, message):
+    """`doctor` reports it as a failed check. The SDK alone would silently ignore a missing file."""
+    result = harness.run("status", "prod", env={**harness.env, **env})
+    assert (result.code, message in result.stderr) == (2, True), result
+    result = harness.run("doctor", "--json", env={**harness.env, **env})
+    assert result.code == 2, result
+    [check] = result.json["checks"]
+    assert (check["check"], check["ok"], message in check["verdict"]) == ("configuration", False, True)
 
 
-def test_a_client_certificate_of_temporal_without_its_key(harness):
-    end = harness.run("status", "prod", env={**harness.env, "TEMPORAL_TLS_CLIENT_CERT_DATA": "x"})
-    assert (end.code, "Temporal's configuration: " in end.stderr) == (2, True), end
+def test_temporal_client_certificate_without_key_exits_with_2(harness):
+    result = harness.run("status", "prod", env={**harness.env, "TEMPORAL_TLS_CLIENT_CERT_DATA": "x"})
+    assert (result.code, "invalid Temporal configuration: " in result.stderr) == (2, True), result
 
 
 @pytest.mark.timeout(900)
-def test_exit_codes_survive_a_hundred_runs(harness):
-    """A process that used Temporal's SDK may crash when the interpreter shuts down; ours keep code and answer."""
+def test_exit_codes_are_stable_over_100_runs(harness):
+    """The Temporal SDK can crash during interpreter shutdown, which must not affect the exit code or the output."""
     cluster = harness.cluster()
     new, other = cluster.new_member(), cluster.new_member()
     join = cluster.join(new)
@@ -114,7 +111,7 @@ def test_exit_codes_survive_a_hundred_runs(harness):
     cancelled.member_env()
     harness.cancel(cluster.workflow_id(other))
     assert cancelled.wait().code == 1
-    name, voter, strange = cluster.name, cluster.members[1], ("--peer-url", "http://127.0.0.1:1")
+    name, voter, other_url = cluster.name, cluster.members[1], ("--peer-url", "http://127.0.0.1:1")
     expected = {
         ("join", name, voter.name, "--peer-url", voter.peer_url): 0,
         ("watch", name, new.name): 0,
@@ -124,72 +121,73 @@ def test_exit_codes_survive_a_hundred_runs(harness):
         ("env", name, other.name): 1,
         ("watch", name, "never-heard-of"): 2,
         ("join", name, "etcd-1", "--peer-url", "nowhere"): 2,
-        ("join", name, "etcd-1", *strange): 5,
-        ("join", name, "etcd-1", *strange, "--dry-run"): 5,
+        ("join", name, "etcd-1", *other_url): 5,
+        ("join", name, "etcd-1", *other_url, "--dry-run"): 5,
     }
     with ThreadPoolExecutor(4) as pool:
         runs = pool.map(lambda args: harness.command(*args, "--json").wait(), [*expected] * 10)
-        ends = list(runs)
-    assert len(ends) == 100
-    wrong = [str(end) for end, code in zip(ends, [*expected.values()] * 10, strict=True) if end.code != code]
-    assert wrong == []
-    assert all(isinstance(json.loads(end.stdout), dict) for end in ends)
+        results = list(runs)
+    assert len(results) == 100
+    unexpected = [
+        str(result) for result, code in zip(results, [*expected.values()] * 10, strict=True) if result.code != code
+    ]
+    assert unexpected == []
+    assert all(isinstance(json.loads(result.stdout), dict) for result in results)
 
 
 def test_doctor(harness):
-    """Every part with a verdict; a cluster that is down with its reason."""
+    """It reports every check, and gives the cause for an unreachable cluster or an invalid clusters file."""
     cluster = harness.cluster()
-    good = harness.run("doctor", "--json")
-    checks = {row["check"]: row for row in good.json["checks"]}
-    assert good.code == 0, good
-    assert checks[f"cluster {cluster.name}"]["ok"], good
+    healthy = harness.run("doctor", "--json")
+    checks = {check["check"]: check for check in healthy.json["checks"]}
+    assert healthy.code == 0, healthy
+    assert checks[f"cluster {cluster.name}"]["ok"], healthy
     assert "(not found on this host" in checks["configuration"]["verdict"]
     assert "(memberflow 0." in checks["workers"]["verdict"]
     for member in cluster.members:
         member.stop()
-    bad = harness.run("doctor")
-    assert bad.code == 1
-    assert bad.stdout.startswith(f"cluster {cluster.name}: ")
-    assert "connection refused (ClusterUnreachable)" in bad.stdout
+    unreachable = harness.run("doctor")
+    assert unreachable.code == 1
+    assert unreachable.stdout.startswith(f"Error: cluster {cluster.name}: ")
+    assert "connection refused (ClusterUnreachable)" in unreachable.stdout
     harness.clusters_file.write_text("[clusters.x]\nendpoint = []\n")
-    wrong = harness.run("doctor")
-    assert wrong.code == 2
-    assert "clusters.x.endpoint: unknown key" in wrong.stdout
+    invalid = harness.run("doctor")
+    assert invalid.code == 2
+    assert "clusters.x.endpoint: unknown key" in invalid.stdout
     harness.write_clusters_file()
 
 
-def test_a_clusters_file_that_is_wrong_at_start(harness, tmp_path):
-    """The worker leaves with exit 2 and names file, key and what was expected."""
+def test_worker_exits_on_invalid_clusters_file(harness, tmp_path):
+    """The error names the file, the key and what was expected."""
     file = tmp_path / "clusters.toml"
     file.write_text('[clusters.prod]\nendpoints = ["https://10.0.0.1:2379"]\n')
-    end = harness.run("worker", env={**harness.env, "MEMBERFLOW_CLUSTERS": str(file)})
-    assert end.code == 2, end
-    assert f"{file}: clusters.prod: ca goes with https endpoints" in end.stderr
-    gone = harness.run("worker", env={**harness.env, "MEMBERFLOW_CLUSTERS": str(tmp_path / "none.toml")})
-    assert gone.code == 2
-    assert "none.toml: No such file" in gone.stderr
+    result = harness.run("worker", env={**harness.env, "MEMBERFLOW_CLUSTERS": str(file)})
+    assert result.code == 2, result
+    assert f"{file}: clusters.prod: ca is required with https endpoints" in result.stderr
+    missing = harness.run("worker", env={**harness.env, "MEMBERFLOW_CLUSTERS": str(tmp_path / "none.toml")})
+    assert missing.code == 2
+    assert "none.toml: No such file" in missing.stderr
 
 
-def test_a_worker_of_another_site_needs_no_certificates_of_ours(harness, tmp_path):
-    """Files are checked only for clusters whose activities it runs."""
+def test_worker_checks_credentials_only_for_clusters_it_serves(harness, tmp_path):
     file = tmp_path / "clusters.toml"
     file.write_text(
         '[clusters.far]\nendpoints = ["https://10.0.0.1:2379"]\nca = "missing.crt"\ntask_queue = "far-away"\n'
     )
     worker = WorkerProcess(tmp_path, harness.server.address, file)
     worker.start()
-    eventually(lambda: "worker started" in worker.log_text(), "the worker to run")
+    eventually(lambda: "worker started" in worker.log_text(), "the worker to start")
     worker.stop()
     assert "missing.crt" not in worker.log_text()
     served = WorkerProcess(tmp_path, harness.server.address, file, None, "--serve", "far-away")
     served.start()
-    told = f"clusters.far.ca: cannot read {tmp_path}/missing.crt"
-    eventually(lambda: told in served.log_text(), "the worker to name the file")
+    message = f"clusters.far.ca: cannot read {tmp_path}/missing.crt"
+    eventually(lambda: message in served.log_text(), "the worker to name the file")
     served.stop()
 
 
-def test_the_worker_without_the_command_line(harness, tmp_path):
-    """`python worker.py` takes what `memberflow worker` takes, and nothing else in silence."""
+def test_worker_script_accepts_the_same_options(harness, tmp_path):
+    """`python worker.py` takes the options of `memberflow worker`, and rejects unknown ones."""
     env = {**harness.env, "MEMBERFLOW_CLUSTERS": str(tmp_path / "none.toml")}
 
     def worker(*args):
@@ -202,14 +200,14 @@ def test_the_worker_without_the_command_line(harness, tmp_path):
     assert worker("--sreve", "far-away").returncode == 2
 
 
-async def test_activities_run_at_the_clusters_site(harness, temporal, tmp_path):
-    """Workflows on one queue, the cluster's activities on another; nothing else is served there."""
+async def test_activities_run_on_the_clusters_task_queue(harness, temporal, tmp_path):
+    """Workflows run on one task queue, and all of the cluster's activities on another."""
     cluster = harness.cluster()
     queue = f"site-{free_port()}"
     file = tmp_path / "clusters.toml"
     file.write_text(f'[clusters.site]\nendpoints = {json.dumps(cluster.endpoints())}\ntask_queue = "{queue}"\n')
-    own = f"flow-{free_port()}"
-    env = {"MEMBERFLOW_TASK_QUEUE": own}
+    workflow_queue = f"flow-{free_port()}"
+    env = {"MEMBERFLOW_TASK_QUEUE": workflow_queue}
     central = WorkerProcess(tmp_path, harness.server.address, file, env)
     site = WorkerProcess(tmp_path, harness.server.address, file, env, "--serve", queue)
     central.start()
@@ -219,11 +217,11 @@ async def test_activities_run_at_the_clusters_site(harness, temporal, tmp_path):
         "JoinMember",
         {"cluster": "site", "name": new.name, "peer_urls": [new.peer_url]},
         id=f"memberflow:site:join:{new.name}",
-        task_queue=own,
+        task_queue=workflow_queue,
     )
     new.start((await wait_for_member_env(handle)).env())
-    end = await handle.result()
-    assert end["outcome"] == "promoted"
+    result = await handle.result()
+    assert result["outcome"] == "promoted"
     queues = {}
     async for event in handle.fetch_history_events():
         if event.HasField("activity_task_scheduled_event_attributes"):
@@ -235,19 +233,19 @@ async def test_activities_run_at_the_clusters_site(harness, temporal, tmp_path):
     site.stop()
 
 
-def test_worker_logs_are_json_with_what_they_belong_to(harness):
-    """Workflow, run, activity, attempt, cluster and member; on stderr, a line each."""
+def test_worker_logs_are_json_with_context(harness):
+    """Each line identifies the workflow, run, activity, attempt, cluster and member."""
     cluster = harness.cluster()
     new = cluster.new_member()
     join = cluster.join(new)
     join.start_member()
-    answer = join.wait().json
-    lines = [json.loads(line) for line in harness.worker.log_text().splitlines() if answer["workflow_id"] in line]
-    acts = [line for line in lines if line["event"].startswith("sent once")]
-    sent = next(line for line in acts if line["activity"] == "promote_learner")
+    outcome = join.wait().json
+    lines = [json.loads(line) for line in harness.worker.log_text().splitlines() if outcome["workflow_id"] in line]
+    mutations = [line for line in lines if line["event"].startswith("request sent")]
+    sent = next(line for line in mutations if line["activity"] == "promote_learner")
     expected = {
-        "workflow_id": answer["workflow_id"],
-        "run_id": answer["run_id"],
+        "workflow_id": outcome["workflow_id"],
+        "run_id": outcome["run_id"],
         "attempt": 1,
         "cluster": cluster.name,
         "member": new.name,

@@ -1,4 +1,4 @@
-"""The demo: what it claims is what happened, and nothing of it is left behind, however it ends."""
+"""`memberflow demo` reports what really happened, and leaves no processes behind however it ends."""
 
 from __future__ import annotations
 
@@ -15,61 +15,92 @@ from pathlib import Path
 from uuid import uuid4
 
 import pytest
+from pseudo_terminal import without_sync_details
 
 from memberflow.local.processes import clean_environment
 from memberflow.settings import cache_dir
 from support.harness.core import Command, eventually
 
 ROOT = Path(__file__).parents[2]
-# Seconds; an interrupt is somebody who waits for the prompt.
-PROMPT = 20
+# Seconds within which an interrupted demo must exit, since a user is waiting for the prompt.
+EXIT_TIMEOUT = 20
+
+ETCD_STARTING = "Starting 3 etcd members"
+TEMPORAL_STARTING = "Starting a local Temporal dev server"
+LEARNER_ADDED = "The demo starts etcd-4"
+STORY = """\
+Starting 3 etcd members behind proxies that drop the MemberPromote response
+Starting a local Temporal dev server and a memberflow worker
+
+$ memberflow join demo etcd-4 --peer-url http://127.0.0.1:N
+Running preflight checks
+[1/4] Adding etcd-4 as a learner
+      The demo starts etcd-4, as your provisioning system would.
+[2/4] Waiting for etcd-4 to start
+[3/4] Syncing etcd-4
+[4/4] Promoting etcd-4
+      No response to MemberPromote; a status check shows that it took effect.
+Added etcd-4 to demo as a voter (N). 4 voters, failure tolerance 1.
+
+What happened:
+  1. The worker sent 1 MemberPromote request.
+  2. The proxy dropped 1 response.
+  3. Instead of retrying blindly, the workflow ran the check_status activity:
+     "No response to MemberPromote: checking whether etcd-4 is a voter"
+  4. etcd's own metrics count 1 promotion and 0 failed attempts.
+
+To see the workflow in the Temporal UI, run `memberflow demo --keep`.
+Stopped all demo processes.
+"""
 
 pytestmark = pytest.mark.skipif(not Path("/proc/self/environ").exists(), reason="processes are found through /proc")
 
 
 class Demo:
-    """A running `memberflow demo`; its processes are known by a mark in their environment."""
+    """A running `memberflow demo`. Its processes are identified by a marker in their environment."""
 
-    def __init__(self, folder, *args):
-        self._parent = folder
-        mark = str(uuid4())
-        self._mark = f"DEMO_MARK={mark}".encode()
-        own = {"MEMBERFLOW_CACHE": str(cache_dir()), "DEMO_MARK": mark, "TMPDIR": str(folder)}
-        self.env = {**clean_environment(), **own}
+    def __init__(self, directory, *args):
+        self._parent = directory
+        marker = str(uuid4())
+        self._marker = f"DEMO_MARK={marker}".encode()
+        overrides = {"MEMBERFLOW_CACHE": str(cache_dir()), "DEMO_MARK": marker, "TMPDIR": str(directory)}
+        self.env = {**clean_environment(), **overrides}
         self.command = Command(self.env, "demo", *args, interpreter=True)
 
     @property
     def directory(self):
-        """The temporary folder with its data."""
-        [folder] = self._parent.glob("memberflow-demo-*")
-        return folder
+        """The demo's temporary directory."""
+        [directory] = self._parent.glob("memberflow-demo-*")
+        return directory
 
-    def until(self, said):
-        """Waits until it has said something, and returns that."""
-        return eventually(lambda: re.search(said, self.command.stderr_so_far()), f"the demo to say {said!r}", 60)
+    def wait_for_output(self, pattern):
+        """Wait until stderr matches the pattern, and return the match."""
+        return eventually(
+            lambda: re.search(pattern, self.command.stderr_so_far()), f"the demo to print {pattern!r}", 60
+        )
 
-    def end_by(self, sign):
-        """How it ended, after one more signal."""
-        self.command.send_signal(sign)
-        return self.command.wait(PROMPT)
+    def signal_and_wait(self, signum):
+        """Send a signal, and return the command's result."""
+        self.command.send_signal(signum)
+        return self.command.wait(EXIT_TIMEOUT)
 
     def processes(self):
-        """The command lines of what runs, by process ID."""
-        found = {}
+        """Return the command line of each of the demo's processes, by PID."""
+        command_lines = {}
         for process in Path("/proc").glob("[0-9]*"):
             try:
-                if self._mark in (process / "environ").read_bytes().split(b"\0"):
-                    found[int(process.name)] = (process / "cmdline").read_text().replace("\0", " ")
+                if self._marker in (process / "environ").read_bytes().split(b"\0"):
+                    command_lines[int(process.name)] = (process / "cmdline").read_text().replace("\0", " ")
             except OSError:
                 continue
-        return found
+        return command_lines
 
-    def running(self, *words):
-        """How many of its processes have each of these words in their command line."""
+    def count_processes(self, *words):
+        """Return, for each word, the number of processes whose command line contains it."""
         lines = self.processes().values()
         return [sum(word in line for line in lines) for word in words]
 
-    def end(self):
+    def kill(self):
         for pid in self.processes():
             os.kill(pid, signal.SIGKILL)
         self.command.kill()
@@ -77,131 +108,135 @@ class Demo:
 
 @pytest.fixture
 def demo(etcd_binary, tmp_path_factory):
-    """Starts demos; whatever one leaves behind ends with the test."""
+    """Yield a factory for demos. Any leftover processes are killed after the test."""
     started = []
 
     def start(*args):
-        started.append(Demo(tmp_path_factory.mktemp("a b"), *args))  # what it prints can be pasted all the same
+        started.append(Demo(tmp_path_factory.mktemp("a b"), *args))  # the space tests shell quoting
         return started[-1]
 
     yield start
-    for one in started:
-        one.end()
+    for instance in started:
+        instance.kill()
 
 
-def test_the_demo_shows_what_it_claims(demo):
-    """One voter more, one promote sent, its answer lost, no failure in etcd's own count; then all is gone."""
-    show = demo("--json")
-    end = show.command.wait()
-    assert end.code == 0, end
-    answer = end.json
+def test_demo_promotes_once_despite_lost_response(demo):
+    """The output tells exactly that story, without retries or warnings, and no process is left."""
+    instance = demo("--json")
+    result = instance.command.wait()
+    assert result.code == 0, result
+    outcome = result.json
     expected = {"ok": True, "outcome": "promoted", "voters": ["etcd-1", "etcd-2", "etcd-3", "etcd-4"]}
     expected |= {"promote_calls": 1, "responses_lost": 1, "promote_failures": 0, "verified": True}
-    assert expected == {key: answer[key] for key in expected}
-    assert answer["attempts"]["promote"] == 1
-    assert re.findall(r"^(\d)\. ", end.stderr, re.MULTILINE) == ["1", "2", "3", "4", "5"]
-    assert "`memberflow demo --keep`" in end.stderr
-    assert show.processes() == {}
+    assert expected == {key: outcome[key] for key in expected}
+    assert outcome["attempts"]["promote"] == 1
+    assert re.sub(r"(?<=:)\d{4,5}|(?<=\()[\d.]+s(?=\))", "N", without_sync_details(result.stderr)) == STORY
+    assert instance.processes() == {}
 
 
-def test_it_runs_from_a_folder_that_python_does_not_know(etcd_binary, tmp_path):
-    """As from the self-contained file: only the first process is told where the program lies."""
+def test_demo_runs_from_directory_outside_default_sys_path(etcd_binary, tmp_path):
+    """As in the self-contained executable, only the first process is told where the packages are."""
     installed = Path(sysconfig.get_path("purelib"))
-    place = tmp_path / installed.relative_to(sys.prefix)  # Temporal's program is in `bin` beside it
-    place.mkdir(parents=True)
+    site_packages = tmp_path / installed.relative_to(sys.prefix)  # the Temporal CLI is looked up in the adjacent `bin`
+    site_packages.mkdir(parents=True)
     (tmp_path / "bin").symlink_to(Path(sys.prefix) / "bin")
-    ours = [ROOT / name for name in ("activities", "memberflow", "workflows", "worker.py")]
-    for entry in (*ours, *installed.iterdir()):
-        (place / entry.name).symlink_to(entry)
-    program = f"import sys; sys.path.insert(0, {str(place)!r}); from memberflow.__main__ import main; main()"
+    packages = [ROOT / name for name in ("activities", "memberflow", "workflows", "worker.py")]
+    for entry in (*packages, *installed.iterdir()):
+        (site_packages / entry.name).symlink_to(entry)
+    program = f"import sys; sys.path.insert(0, {str(site_packages)!r}); from memberflow.__main__ import main; main()"
     env = {**clean_environment(), "MEMBERFLOW_CACHE": str(cache_dir())}
     command = [sys._base_executable, "-P", "-c", program, "demo"]
-    ran = subprocess.run(command, env=env, capture_output=True, text=True, timeout=120, check=False)
-    assert (ran.returncode, "etcd-4 is a voter" in ran.stderr) == (0, True), ran
+    result = subprocess.run(command, env=env, capture_output=True, text=True, timeout=120, check=False)
+    assert (result.returncode, "Added etcd-4 to demo as a voter" in result.stderr) == (0, True), result
 
 
-def test_a_demo_that_fails_says_why(demo):
-    """In a sentence, as `join` would."""
-    show = demo("--keep")
-    show.until("4. etcd-4 is added")
-    [member] = eventually(lambda: [pid for pid, line in show.processes().items() if "/etcd-4/data" in line], "etcd-4")
+def test_failed_demo_reports_the_cause(demo):
+    instance = demo("--keep")
+    instance.wait_for_output(LEARNER_ADDED)
+    [member] = eventually(
+        lambda: [pid for pid, line in instance.processes().items() if "/etcd-4/data" in line], "etcd-4"
+    )
     os.kill(member, signal.SIGSTOP)
     cancel = Command(
-        {**show.env, "TEMPORAL_ADDRESS": f"unix:{show.directory}/temporal.sock"}, "cancel", "demo", "etcd-4"
+        {**instance.env, "TEMPORAL_ADDRESS": f"unix:{instance.directory}/temporal.sock"}, "cancel", "demo", "etcd-4"
     )
-    end = show.command.wait(PROMPT)
+    result = instance.command.wait(EXIT_TIMEOUT)
     cancel.discard()
-    assert (end.code, "memberflow: The join of etcd-4 is cancelled" in end.stderr) == (1, True), end
+    assert (result.code, "Error: Rolled back the join of etcd-4: cancelled by " in result.stderr) == (1, True), result
 
 
-@pytest.mark.parametrize(
-    "step", ["1. Three etcd members start", "2. Temporal's dev server starts", "4. etcd-4 is added"]
-)
-def test_an_interrupted_demo_leaves_nothing_behind(demo, step):
-    """Soon, whatever had been started by then; it has not succeeded, and says so."""
-    show = demo("--json")
-    show.until(re.escape(step))
-    eventually(lambda: all(show.running("memberflow.etcd.relay", "--data-dir")), "its first processes")
-    end = show.end_by(signal.SIGINT)
-    assert (end.code, end.json["code"]) == (130, 130), end
-    assert show.processes() == {}
+@pytest.mark.parametrize("step", [ETCD_STARTING, TEMPORAL_STARTING, LEARNER_ADDED])
+def test_interrupted_demo_leaves_no_processes(demo, step):
+    """It exits promptly with code 130, at whatever step it is interrupted."""
+    instance = demo("--json")
+    instance.wait_for_output(re.escape(step))
+    eventually(lambda: all(instance.count_processes("memberflow.etcd.relay", "--data-dir")), "its first processes")
+    result = instance.signal_and_wait(signal.SIGINT)
+    assert (result.code, result.json["code"]) == (130, 130), result
+    assert instance.processes() == {}
 
 
-def test_an_impatient_person_interrupts_twice(demo):
-    """The second one must not leave behind what the first one was about to stop."""
-    show = demo()
-    show.until("4. etcd-4 is added")
-    eventually(lambda: all(show.running("from worker import")), "its worker")
-    show.command.interrupt()
-    assert show.end_by(signal.SIGINT).code == 130
-    assert show.processes() == {}
+def test_second_interrupt_does_not_abort_cleanup(demo):
+    instance = demo()
+    instance.wait_for_output(LEARNER_ADDED)
+    eventually(lambda: all(instance.count_processes("from worker import")), "its worker")
+    instance.command.interrupt()
+    assert instance.signal_and_wait(signal.SIGINT).code == 130
+    assert instance.processes() == {}
 
 
-@pytest.mark.parametrize("sign", [signal.SIGTERM, signal.SIGHUP], ids=lambda sign: sign.name)
-def test_a_terminated_demo_leaves_nothing_behind(demo, sign):
-    """A closed terminal or a stopped service ends it as an interrupt does."""
-    show = demo()
-    show.until("2. Temporal's dev server starts")
-    eventually(lambda: all(show.running("memberflow.etcd.relay", "--data-dir", "start-dev")), "its first processes")
-    assert show.end_by(sign).code != 0
-    assert show.processes() == {}
+@pytest.mark.parametrize("signum", [signal.SIGTERM, signal.SIGHUP], ids=lambda signum: signum.name)
+def test_terminated_demo_leaves_no_processes(demo, signum):
+    """Closing the terminal or stopping the service has the same effect as Ctrl-C."""
+    instance = demo()
+    instance.wait_for_output(TEMPORAL_STARTING)
+    eventually(
+        lambda: all(instance.count_processes("memberflow.etcd.relay", "--data-dir", "start-dev")), "its first processes"
+    )
+    assert instance.signal_and_wait(signum).code != 0
+    assert instance.processes() == {}
 
 
-def look_in_ui(url):
-    """The workflow and run that an address in Temporal's UI names; the page, and what it asks for, is there."""
+def assert_ui_shows_completed_run(url):
+    """Assert that the Temporal UI serves the page at `url`, and that the run it refers to has completed."""
     parts = re.fullmatch(r"http://(.+):(\d+)(/namespaces/default/workflows/([^/]+)/([^/]+)/history)", url)
     name, port, path, workflow_id, run_id = parts.groups()
 
     def get(path):
-        # A browser takes every name under localhost for this machine. Other programs ask the system.
+        # Browsers resolve every *.localhost name to loopback, but the system resolver may not.
         request = urllib.request.Request(f"http://127.0.0.1:{port}{path}", headers={"Host": f"{name}:{port}"})
         return urllib.request.urlopen(request, timeout=10)
 
     with get(path) as page:
         assert "text/html" in page.headers["Content-Type"]
-    with get(f"/api/v1/namespaces/default/workflows/{workflow_id}?execution.runId={run_id}") as answer:
-        info = json.load(answer)["workflowExecutionInfo"]
+    with get(f"/api/v1/namespaces/default/workflows/{workflow_id}?execution.runId={run_id}") as response:
+        info = json.load(response)["workflowExecutionInfo"]
     assert info["execution"] == {"workflowId": workflow_id, "runId": run_id}
     assert info["status"] == "WORKFLOW_EXECUTION_STATUS_COMPLETED"
 
 
-def test_a_demo_that_is_kept(demo):
-    """It tells how to look at it and how long it took, that works as it is told, and it stays until interrupted."""
-    show = demo("--keep")
-    [address] = shlex.split(show.until(r"export TEMPORAL_ADDRESS=(.+)")[1])
-    show.until(re.escape(f"Logs are in {show.directory}. Ctrl-C stops everything."))
+def test_keep_leaves_demo_running_until_interrupted(demo):
+    """The printed address and UI link work."""
+    instance = demo("--keep")
+    [address] = shlex.split(instance.wait_for_output(r"export TEMPORAL_ADDRESS=(.+)")[1])
+    instance.wait_for_output(re.escape(f"Logs are in {instance.directory}. Press Ctrl-C to stop."))
     env = {**clean_environment(), "TEMPORAL_ADDRESS": address}
-    took = float(show.until(r"This took (\d+) s\.")[1])
-    assert took < 60
-    look_in_ui(show.until(r"Temporal's UI, for you alone: (\S+)\n")[1])
+    seconds = float(instance.wait_for_output(r"as a voter \(([\d.]+)s\)")[1])
+    assert seconds < 60
+    assert_ui_shows_completed_run(instance.wait_for_output(r"Temporal UI \(private to your user\): (\S+)\n")[1])
     watched = Command(env, "watch", "demo", "etcd-4", "--json").wait()
     assert watched.code == 0, watched
     assert watched.json["outcome"] == "promoted"
     status = Command(env, "status", "demo", "--json").wait()
     assert status.code == 0, status
     assert len(status.json["status"]["statuses"]) == 4
-    assert show.running("--data-dir", "memberflow.etcd.relay", "from worker import", "start-dev") == [4, 1, 1, 1]
-    assert show.command.is_running()
-    end = show.end_by(signal.SIGINT)
-    assert (end.code, end.stdout) == (130, ""), end
-    assert show.processes() == {}
+    assert instance.count_processes("--data-dir", "memberflow.etcd.relay", "from worker import", "start-dev") == [
+        4,
+        1,
+        1,
+        1,
+    ]
+    assert instance.command.is_running()
+    result = instance.signal_and_wait(signal.SIGINT)
+    assert (result.code, result.stdout) == (130, ""), result
+    assert instance.processes() == {}

@@ -72,6 +72,9 @@ def test_output_matches_readme(machine, cluster):
 
         assert (result.code, DEV_SERVER_NOTICE in result.stderr) == (0, DEV_SERVER_NOTICE in output), result
         assert DURATION.sub("(1s)", result.stdout) == DURATION.sub("(1s)", STDERR_LINE.sub("", output)), result
-        assert [line for line in STDERR_LINE.findall(output) if line not in result.stderr] == [], result
+        progress = STDERR_LINE.findall(output)
+        if "--until" in arguments:
+            progress = progress[:-2]  # the command may return before it has printed the start of the sync stage
+        assert [line for line in progress if line not in result.stderr] == [], result
         subcommands.append(arguments[0])
     assert subcommands == ["setup", "replace", "watch", "status"]

@@ -1,4 +1,4 @@
-"""The first command: a cluster comes into the clusters file, from what the machine knows of it already."""
+"""`memberflow setup` adds a cluster to the clusters file, using the settings that the machine already has."""
 
 from __future__ import annotations
 
@@ -16,16 +16,16 @@ from support.harness.secure_cluster import PASSWORD, SecureCluster
 
 @pytest.fixture(scope="module")
 def cluster(etcd_binary, tmp_path_factory):
-    """Three voters with TLS and auth."""
-    made = SecureCluster(tmp_path_factory.mktemp("etcd"), etcd_binary, days=300)
-    made.start()
-    yield made
-    made.stop()
+    """Run three voters with TLS and auth."""
+    cluster = SecureCluster(tmp_path_factory.mktemp("etcd"), etcd_binary, days=300)
+    cluster.start()
+    yield cluster
+    cluster.stop()
 
 
 @pytest.fixture
 def machine(harness, cluster):
-    """A machine with the variables of etcdctl, and without a clusters file."""
+    """Yield a machine that has etcdctl's environment variables, and no clusters file."""
     machine, access = Machine(harness), cluster.access
     machine.file = machine.state / "new" / "clusters.toml"
     names = {"CACERT": access.ca, "CERT": access.cert, "KEY": access.key, "USER": f"root:{PASSWORD}"}
@@ -36,10 +36,10 @@ def machine(harness, cluster):
     machine.destroy()
 
 
-def test_a_cluster_comes_from_the_variables_of_etcdctl(machine, cluster):
-    """With all voters, absolute paths and the password apart. Another command then needs nothing else."""
-    end = machine.run("setup", "prod")
-    assert (end.code, "3 voters, etcd" in end.stdout) == (0, True), end
+def test_setup_uses_etcdctl_variables(machine, cluster):
+    """The entry has every voter, absolute paths and a separate password file, so later commands need no variables."""
+    result = machine.run("setup", "prod")
+    assert (result.code, "3/3 voters healthy, failure tolerance 1, etcd" in result.stdout) == (0, True), result
     table = tomllib.loads(machine.file.read_text())["clusters"]["prod"]
     assert sorted(table["endpoints"]) == sorted(cluster.access.endpoints)
     assert {table[key] for key in ("ca", "cert", "key")} == {
@@ -48,95 +48,94 @@ def test_a_cluster_comes_from_the_variables_of_etcdctl(machine, cluster):
     password = machine.file.with_name("prod.password")
     assert (table["password_file"], password.read_text()) == (str(password), PASSWORD)
     assert password.stat().st_mode & 0o777 == 0o600
-    without = {name: "" for name in machine.env if name.startswith("ETCDCTL_")}
-    assert machine.run("status", "prod", **without).code == 0
-    again = machine.run("setup", "prod", **without)
-    assert (again.code, f"prod is in {machine.file} already" in again.stdout) == (0, True), again
+    unset_etcdctl = {name: "" for name in machine.env if name.startswith("ETCDCTL_")}
+    assert machine.run("status", "prod", **unset_etcdctl).code == 0
+    again = machine.run("setup", "prod", **unset_etcdctl)
+    assert (again.code, f"prod is already in {machine.file}" in again.stdout) == (0, True), again
 
 
-def test_a_table_that_does_not_work_is_taken_back(machine, cluster):
-    """The file is as it was, and the same command works once its cause is gone."""
+def test_failed_setup_restores_clusters_file(machine, cluster):
+    """The same command succeeds once the cause is fixed."""
     machine.file.parent.mkdir()
     machine.file.write_text("# ours\n")
-    for name, value, told in (
-        ("ETCDCTL_CACERT", str(cluster.another_ca()), "is not set up"),
-        ("ETCDCTL_USER", "root:wrong", "is not set up"),
+    for name, value, message in (
+        ("ETCDCTL_CACERT", str(cluster.another_ca()), "cannot set up prod"),
+        ("ETCDCTL_USER", "root:wrong", "cannot set up prod"),
         ("ETCDCTL_USER", "root", "set ETCDCTL_PASSWORD"),
     ):
-        end = machine.run("setup", "prod", **{name: value})
-        assert (end.code in (1, 2), told in end.stderr) == (True, True), end
+        result = machine.run("setup", "prod", **{name: value})
+        assert (result.code in (1, 2), message in result.stderr) == (True, True), result
         assert [path.name for path in machine.file.parent.iterdir()] == ["clusters.toml"]
         assert machine.file.read_text() == "# ours\n"
     assert machine.run("setup", "prod").code == 0
     assert machine.file.read_text().startswith("# ours\n\n[clusters.prod]\n")
 
 
-def test_a_client_certificate_that_etcdctl_lacks(machine):
-    """The table is taken back, so the next step leads to its source."""
-    end = machine.run("setup", "prod", ETCDCTL_CERT="", ETCDCTL_KEY="")
-    assert (end.code, "it wants a client certificate" in end.stderr) == (1, True), end
-    assert "Next: check the endpoints and certificates in the ETCDCTL_* variables" in end.stderr, end
+def test_missing_client_certificate_hint_points_to_etcdctl_variables(machine):
+    """The entry has been removed again, so the hint must not refer to it."""
+    result = machine.run("setup", "prod", ETCDCTL_CERT="", ETCDCTL_KEY="")
+    assert (result.code, "the server requires a client certificate" in result.stderr) == (1, True), result
+    assert "Next: check the endpoints and certificates in the ETCDCTL_* variables" in result.stderr, result
 
 
-def test_a_table_that_is_there_hides_the_endpoints_of_etcdctl(machine, cluster):
-    """Where its own are dead, the next step is the row to write."""
+def test_unreachable_existing_entry_suggests_etcdctl_endpoints(machine, cluster):
     machine.file.parent.mkdir()
     machine.file.write_text(f'[clusters.prod]\nendpoints = ["{(dead := f"http://127.0.0.1:{free_port()}")}"]\n')
-    end = machine.run("setup", "prod")
-    told = f"prod is in {machine.file} already, so the endpoints of the ETCDCTL_* variables were not used. {dead}: "
-    assert (end.code, told in end.stderr) == (1, True), end
-    assert f'its table there: endpoints = ["{cluster.access.endpoints[0]}"]' in end.stderr, end
+    result = machine.run("setup", "prod")
+    message = f"The endpoints from the ETCDCTL_* variables were ignored, because prod is already in {machine.file}"
+    assert f"{dead}: " in result.stderr, result
+    assert (result.code, message in result.stderr) == (1, True), result
+    assert f'update its entry with endpoints = ["{cluster.access.endpoints[0]}"]' in result.stderr, result
 
 
 @pytest.mark.parametrize(
-    ("content", "told"),
+    ("content", "message"),
     [
-        (b"clusters = 5", "clusters: should be a table"),
-        (b"clusters = ", "not TOML"),
+        (b"clusters = 5", "clusters: must be a table"),
+        (b"clusters = ", "invalid TOML"),
         ("# Zürich".encode("latin-1"), "'utf-8' codec can't decode"),
         (b"\xef\xbb\xbf[clusters.prod]", "clusters.prod"),
     ],
     ids=["no table", "not TOML", "not UTF-8", "byte order mark"],
 )
-def test_a_clusters_file_is_read_as_a_worker_reads_it(machine, content, told):
-    """A mistake in it is named with the file. The file stays as it is."""
+def test_invalid_clusters_file_is_reported_and_left_unchanged(machine, content, message):
+    """`setup` parses the file in the same way as a worker."""
     machine.file.parent.mkdir()
     machine.file.write_bytes(content)
-    end = machine.run("setup", "prod")
-    assert (end.code, f"{machine.file}: {told}" in end.stderr) == (2, True), end
+    result = machine.run("setup", "prod")
+    assert (result.code, f"{machine.file}: {message}" in result.stderr) == (2, True), result
     assert machine.file.read_bytes() == content
 
 
-def test_a_cluster_that_temporal_remembers_is_not_taken_for_a_new_one(machine, cluster):
-    """A typing mistake in the endpoints would otherwise bring the changes to the old cluster of this name."""
+def test_setup_does_not_fall_back_to_recorded_urls(machine, cluster):
+    """Otherwise, a typo in the endpoints would direct changes to an earlier cluster with the same name."""
     assert machine.run("setup", "prod").code == 0
-    one, *_, last = cluster.members
+    first, *_, last = cluster.members
     joined = machine.run("join", "prod", last.name, "--peer-url", last.peer_url)
     assert (joined.code, "already" in joined.stdout) == (0, True), joined
     machine.file.unlink()
-    end = machine.run("setup", "prod", ETCDCTL_ENDPOINTS=f"127.0.0.1:{free_port()}")
-    assert (end.code, "that Temporal remembers is at" in end.stderr) == (1, True), end
-    assert (one.client_url in end.stderr, machine.file.exists()) == (True, False), end
+    result = machine.run("setup", "prod", ETCDCTL_ENDPOINTS=f"127.0.0.1:{free_port()}")
+    assert (result.code, "Earlier changes reached a cluster named prod at" in result.stderr) == (1, True), result
+    assert (first.client_url in result.stderr, machine.file.exists()) == (True, False), result
 
 
-def test_a_table_that_another_program_adds_stays(tmp_path):
-    """Also where this command takes its own table back."""
+def test_restore_keeps_concurrent_edit(tmp_path):
     file = tmp_path / "clusters.toml"
-    known = DetectedEtcd("the ETCDCTL_* variables", ("http://10.0.0.11:2379",))
-    entry = ClusterEntry(file, "prod", None, known)
-    entry.write(known)
+    detected = DetectedEtcd("the ETCDCTL_* variables", ("http://10.0.0.11:2379",))
+    entry = ClusterEntry(file, "prod", None, detected)
+    entry.write(detected)
     file.write_text(both := f"{file.read_text()}[clusters.other]\n")
-    with pytest.raises(CommandError, match="changed by another program"):
+    with pytest.raises(CommandError, match="modified by another process"):
         entry.restore()
     assert file.read_text() == both
 
 
-def test_the_password_of_another_table_stays(tmp_path):
-    """A table that was renamed still names the password file of its old name."""
+def test_password_file_of_another_entry_is_not_overwritten(tmp_path):
+    """A renamed entry still refers to the password file of its old name."""
     file, password = tmp_path / "clusters.toml", tmp_path / "prod.password"
     password.write_text("theirs")
     file.write_text(before := f'[clusters.main]\npassword_file = "{password}"\n')
-    known = DetectedEtcd("the ETCDCTL_* variables", ("http://10.0.0.11:2379",), username="root", password="ours")
-    with pytest.raises(CommandError, match="password file of another cluster"):
-        ClusterEntry(file, "prod", before, known).write(known)
+    detected = DetectedEtcd("the ETCDCTL_* variables", ("http://10.0.0.11:2379",), username="root", password="ours")
+    with pytest.raises(CommandError, match="already used by another cluster"):
+        ClusterEntry(file, "prod", before, detected).write(detected)
     assert (file.read_text(), password.read_text()) == (before, "theirs")

@@ -1,124 +1,126 @@
-"""What is shown of many changes at once: status and changes; and what is said of a held one."""
+"""The output of `status` and `changes` while changes are running, and the delivery of the member env."""
 
 from __future__ import annotations
 
+from memberflow.membership.codes import Code
 from support.harness.core import eventually
 
 
-def rows_of(answer):
-    """Turn, operation and stage, by member."""
-    return {c["member"]: (c["lock"], c["operation"], c["stage"]) for c in answer["changes"]}
+def changes_by_member(status):
+    """Return the lock state, operation and stage of each change, by member name."""
+    return {c["member"]: (c["lock"], c["operation"], c["stage"]) for c in status["changes"]}
 
 
-def test_status(harness):
-    """As JSON, and as a table for a person."""
+def test_status_output_formats(harness):
     cluster = harness.cluster()
-    seen = harness.run("status", cluster.name, "--json").json
-    assert 3 == len(seen["status"]["members"]) == len(seen["status"]["statuses"])
-    assert sorted(m["role"] for m in seen["status"]["members"]) == ["leader", "voter", "voter"]
-    assert all(isinstance(m["lag"], int) for m in seen["status"]["members"])
-    assert seen["changes"] == []
+    status = harness.run("status", cluster.name, "--json").json
+    assert 3 == len(status["status"]["members"]) == len(status["status"]["statuses"])
+    assert sorted(m["role"] for m in status["status"]["members"]) == ["leader", "voter", "voter"]
+    assert all(isinstance(m["lag"], int) for m in status["status"]["members"])
+    assert status["changes"] == []
     table = harness.run("status", cluster.name).stdout.splitlines()
-    version = seen["status"]["statuses"].popitem()[1]["version"]
-    assert table[0] == f"{cluster.name}: 3 voters, etcd {version}. One may die."
+    version = status["status"]["statuses"].popitem()[1]["version"]
+    assert table[0] == f"Cluster {cluster.name}: 3/3 voters healthy, failure tolerance 1, etcd {version}"
     assert [line.split()[0] for line in table[2:6]] == ["MEMBER", "etcd-1", "etcd-2", "etcd-3"]
-    assert all(member["id"] in "\n".join(table) for member in seen["status"]["members"])
+    assert all(member["id"] in "\n".join(table) for member in status["status"]["members"])
     wide = harness.run("status", cluster.name, "-o", "wide").stdout
-    assert all(member["peer_urls"][0] in wide for member in seen["status"]["members"])
+    assert all(member["peer_urls"][0] in wide for member in status["status"]["members"])
     assert harness.run("status", cluster.name, "-o", "name").stdout.split() == ["etcd-1", "etcd-2", "etcd-3"]
     assert harness.run("status", "nowhere").code == 2
 
 
-def test_status_tells_of_every_change(harness):
-    """The holder, and who waits behind it: stage, reason, what it waits for."""
+def test_status_lists_lock_holder_and_queued_changes(harness):
     cluster = harness.cluster()
-    first, second, third = _in_line(cluster)
-    seen = eventually(lambda: _status(harness, cluster, 3), "status to show three changes")
-    assert rows_of(seen) == {
+    first, second, third = _start_three_joins(cluster)
+    status = eventually(lambda: _status_with_changes(harness, cluster, 3), "status to show three changes")
+    assert changes_by_member(status) == {
         first.new.name: ("holder", "join", "sync"),
-        second.new.name: ("waiting", "join", "lock"),
-        third.new.name: ("waiting", "join", "lock"),
+        second.new.name: ("queued", "join", "lock"),
+        third.new.name: ("queued", "join", "lock"),
     }
-    learner = next(m for m in seen["status"]["members"] if m["role"] == "learner")
+    assert {change["member"]: change["wait_code"] for change in status["changes"]} == {
+        first.new.name: Code.MEMBER_NOT_STARTED,
+        second.new.name: Code.QUEUED,
+        third.new.name: Code.QUEUED,
+    }
+    behind = f"queued behind the join of {first.new.name}"
+    learner = next(m for m in status["status"]["members"] if m["role"] == "learner")
     assert learner["lag"] is None
     table = harness.run("status", cluster.name).stdout
-    for words in (
-        f"Running: {first.new.name} joins {cluster.name}: 2/4 starts",
-        f"Waiting: {second.new.name} joins {cluster.name}: waits for its turn: behind",
-        f"Waiting: {third.new.name} joins {cluster.name}: waits for its turn: behind",
+    for line in (
+        f"running  Add {first.new.name} to {cluster.name}: [2/4] Waiting for {first.new.name} to start",
+        f"queued   Add {second.new.name} to {cluster.name}: Waiting for the cluster lock ({behind})",
+        f"queued   Add {third.new.name} to {cluster.name}: Waiting for the cluster lock ({behind})",
     ):
-        assert words in table, table
+        assert line in table, table
 
 
-def _in_line(cluster):
-    """Three joins, one after the other."""
+def _start_three_joins(cluster):
+    """Start three joins in order. The first holds the lock, and the others are queued."""
     joins = []
     for _ in range(3):
         joins.append(cluster.join(cluster.new_member()))
         workflow_id = cluster.workflow_id(joins[-1].new)
         if len(joins) == 1:
             joins[0].member_env()
-            eventually(
-                lambda i=workflow_id: "has not started" in cluster.harness.waiting_for(i), "the wait for the member"
-            )
+            cluster.harness.wait_for_code(workflow_id, Code.MEMBER_NOT_STARTED)
         else:
-            eventually(lambda i=workflow_id: "its turn behind" in cluster.harness.waiting_for(i), "it to wait in line")
+            eventually(lambda i=workflow_id: "queued behind" in cluster.harness.waiting_for(i), "the join to be queued")
     return joins
 
 
-def _status(harness, cluster, count):
-    seen = harness.run("status", cluster.name, "--json").json
-    return seen if len(seen["changes"]) == count else None
+def _status_with_changes(harness, cluster, count):
+    status = harness.run("status", cluster.name, "--json").json
+    return status if len(status["changes"]) == count else None
 
 
-async def test_a_join_that_goes_on(harness, temporal):
-    """Exit 4 when the wait ends; cancelled, it is told who cancelled it."""
+async def test_join_continues_after_timeout_until_cancelled(harness, temporal):
+    """The command exits with code 4. The cancellation's reason appears in `watch` and `changes`."""
     cluster = harness.cluster(fresh=True)
     join = cluster.join(cluster.new_member(), "--timeout", "10s")
     name = join.new.name
-    end = join.wait()
-    assert (end.code, end.json["outcome"]) == (4, "added"), end
-    [row] = harness.run("changes", cluster.name, "--limit", "1", "--json").json["changes"]
-    assert row["outcome"] == "running", row
+    result = join.wait()
+    assert (result.code, result.json["outcome"]) == (4, "added"), result
+    [entry] = harness.run("changes", cluster.name, "--limit", "1", "--json").json["changes"]
+    assert entry["outcome"] == "running", entry
     await temporal.get_workflow_handle(cluster.workflow_id(join.new)).cancel(reason="rack 7 moves")
     watched = harness.run("watch", cluster.name, name, "--json")
     assert (watched.code, watched.json["reason"]) == (1, "rack 7 moves"), watched
-    row = eventually(lambda: _cancelled(harness, cluster), "the cancel to be visible")
-    assert row["reason"] == "rack 7 moves"
+    entry = eventually(lambda: _latest_if_cancelled(harness, cluster), "the cancellation to reach visibility")
+    assert entry["reason"] == "rack 7 moves"
     late = harness.run("cancel", cluster.name, name, "--json")
     assert (late.code, late.json["code"]) == (1, 1), late
-    assert "has ended" in late.json["error"]
+    assert "has already finished" in late.json["error"]
 
 
-def _cancelled(harness, cluster):
-    [row] = harness.run("changes", cluster.name, "--limit", "1", "--json").json["changes"]
-    return row if row["outcome"] == "cancelled" else None
+def _latest_if_cancelled(harness, cluster):
+    [entry] = harness.run("changes", cluster.name, "--limit", "1", "--json").json["changes"]
+    return entry if entry["outcome"] == "cancelled" else None
 
 
-# ---- the handover ----
+# ---- The member env ----
 
 
-def test_a_handover_that_can_not_be_written_any_more(harness, tmp_path):
-    """Exit 1: it says that the change goes on, and how to get the values."""
+def test_env_file_that_becomes_unwritable_fails_only_the_command(harness, tmp_path):
+    """The hint says how to get the member env, and the change continues."""
     cluster = harness.cluster()
     first = cluster.join(cluster.new_member())
     first.member_env()
-    new, folder = cluster.new_member(), tmp_path / "etcd"
-    folder.mkdir()
-    args = ("--peer-url", new.peer_url, "--env-file", str(folder / "join.env"), "--json")
+    new, directory = cluster.new_member(), tmp_path / "etcd"
+    directory.mkdir()
+    args = ("--peer-url", new.peer_url, "--env-file", str(directory / "join.env"), "--json")
     command = harness.command("join", cluster.name, new.name, *args)
-    eventually(lambda: "its turn behind" in harness.waiting_for(cluster.workflow_id(new)), "the second join to wait")
-    folder.rmdir()
+    eventually(lambda: "queued behind" in harness.waiting_for(cluster.workflow_id(new)), "the second join to wait")
+    directory.rmdir()
     harness.cancel(cluster.workflow_id(first.new))
-    end = command.wait()
-    assert (end.code, "can't be written" in end.json["error"]) == (1, True), end
-    assert f"memberflow env {cluster.name} {new.name}" in end.json["hint"]
-    assert "Traceback" not in end.stderr
+    result = command.wait()
+    assert (result.code, "cannot write" in result.json["error"]) == (1, True), result
+    assert f"memberflow env {cluster.name} {new.name}" in result.json["hint"]
+    assert "Traceback" not in result.stderr
     assert harness.run("env", cluster.name, new.name, "--json").json["ETCD_NAME"] == new.name
 
 
-def test_a_join_and_a_replace_of_one_name(harness):
-    """--operation decides whose handover is meant."""
+def test_operation_selects_between_join_and_replace_of_one_member(harness):
     cluster = harness.cluster()
     new = cluster.new_member()
     cluster.join(new).member_env()
@@ -126,8 +128,8 @@ def test_a_join_and_a_replace_of_one_name(harness):
     assert harness.run("watch", cluster.name, new.name).code == 1
     replace = cluster.replace("etcd-3", new)
     replace.env_file.unlink()
-    values = replace.member_env()
+    member_env = replace.member_env()
     for args in ((), ("--operation", "replace")):
-        assert harness.run("env", cluster.name, new.name, "--json", *args).json == values
-    dead = harness.run("env", cluster.name, new.name, "--json", "--operation", "join")
-    assert (dead.code, "did not succeed" in dead.json["error"]) == (1, True), dead
+        assert harness.run("env", cluster.name, new.name, "--json", *args).json == member_env
+    stale = harness.run("env", cluster.name, new.name, "--json", "--operation", "join")
+    assert (stale.code, "did not succeed" in stale.json["error"]) == (1, True), stale

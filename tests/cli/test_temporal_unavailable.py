@@ -1,4 +1,4 @@
-"""Temporal, a namespace or a worker is missing: said soon, with the right exit code, and without a traceback."""
+"""A missing Temporal, namespace or worker is reported promptly, with the right exit code and no traceback."""
 
 from __future__ import annotations
 
@@ -24,25 +24,25 @@ from support.harness.core import eventually
 from support.harness.dev_server import DevServer
 from support.harness.relay import Fault
 
-# Seconds within which something missing must be said, Python's start included.
-SOON = 25
+# Seconds within which a missing dependency must be reported, including interpreter startup.
+FAIL_FAST_TIMEOUT = 25
 
-A_JOIN = ("n", "--peer-url", "http://127.0.0.1:1")
+JOIN_ARGS = ("n", "--peer-url", "http://127.0.0.1:1")
 
 
-def error_of(end):
-    """What was said on stdout as the one JSON object, and on stderr too."""
-    assert end.json["code"] == end.code, end
-    assert end.json["error"] in end.stderr, end
-    assert "Traceback" not in end.stderr, end
-    return f"{end.json['error']} {end.json['hint']}"
+def error_of(result):
+    """Return the error and its hint, after checking that stderr and the JSON object agree."""
+    assert result.json["code"] == result.code, result
+    assert result.json["error"] in result.stderr, result
+    assert "Traceback" not in result.stderr, result
+    return f"{result.json['error']} {result.json['hint']}"
 
 
 @pytest.mark.parametrize(
     "command",
     [
-        ("join", "prod", *A_JOIN),
-        ("join", "prod", *A_JOIN, "--dry-run"),
+        ("join", "prod", *JOIN_ARGS),
+        ("join", "prod", *JOIN_ARGS, "--dry-run"),
         ("status", "prod"),
         ("watch", "prod", "n"),
         ("env", "prod", "n"),
@@ -50,72 +50,74 @@ def error_of(end):
         ("changes", "prod"),
     ],
 )
-def test_an_unknown_namespace(harness, command):
-    """Exit 2 and the variable that is wrong; never `no change of n is known`."""
-    end = harness.run(*command, "--json", env={**harness.env, "TEMPORAL_NAMESPACE": "typo"})
-    assert end.code == 2, end
-    told = error_of(end)
-    assert "has no namespace 'typo'" in told
-    assert "TEMPORAL_NAMESPACE" in told
+def test_unknown_namespace_exits_with_2(harness, command):
+    """The error names the variable. It must not be mistaken for a change that does not exist."""
+    result = harness.run(*command, "--json", env={**harness.env, "TEMPORAL_NAMESPACE": "typo"})
+    assert result.code == 2, result
+    message = error_of(result)
+    assert "has no namespace 'typo'" in message
+    assert "TEMPORAL_NAMESPACE" in message
 
 
-def test_who_interrupts_a_command_learns_what_has_begun(harness):
-    """Here nothing has: Temporal takes the connection, and says nothing."""
-    with socket.create_server(("127.0.0.1", 0)) as silent:
-        address = f"127.0.0.1:{silent.getsockname()[1]}"
-        join = harness.command("join", "prod", *A_JOIN, env={**harness.env, "TEMPORAL_ADDRESS": address})
-        eventually(lambda: "connecting to Temporal" in join.stderr_so_far(), "the connection")
+def test_interrupt_while_connecting_reports_nothing_started(harness):
+    """The server accepts the connection and never responds."""
+    with socket.create_server(("127.0.0.1", 0)) as hanging_server:
+        address = f"127.0.0.1:{hanging_server.getsockname()[1]}"
+        join = harness.command("join", "prod", *JOIN_ARGS, env={**harness.env, "TEMPORAL_ADDRESS": address})
+        eventually(lambda: "Connecting to Temporal" in join.stderr_so_far(), "the connection")
         join.interrupt()
-        end = join.wait(SOON)
-    assert (end.code, end.stderr.splitlines()[-1]) == (130, "memberflow: interrupted before anything has begun"), end
+        result = join.wait(FAIL_FAST_TIMEOUT)
+    assert (result.code, result.stderr.splitlines()[-1]) == (130, "Error: interrupted; nothing was started"), result
 
 
-def test_a_command_that_loses_temporal_says_what_may_have_begun(harness):
-    """Temporal may have got the request whose answer is lost."""
+def test_lost_start_response_is_reported_as_in_doubt(harness):
     with rejecting_proxy(harness.server.address, StartWorkflowExecution=grpc.StatusCode.UNAVAILABLE) as (address, _):
-        end = harness.run("join", "prod", *A_JOIN, "--no-wait", env={**harness.env, "TEMPORAL_ADDRESS": address})
-    hint = end.stderr.splitlines()[-1]
-    assert (end.code, hint.endswith("The request may have arrived: run the same command again")) == (3, True), end
+        result = harness.run("join", "prod", *JOIN_ARGS, "--no-wait", env={**harness.env, "TEMPORAL_ADDRESS": address})
+    hint = result.stderr.splitlines()[-1]
+    note = "Temporal may have received the request; it is safe to run the same command again"
+    assert (result.code, hint.endswith(note)) == (3, True), result
 
 
-def test_doctor_with_an_unknown_namespace(harness):
-    """A failed row of its own beside what is well."""
-    end = harness.run("doctor", "--json", env={**harness.env, "TEMPORAL_NAMESPACE": "typo"})
-    assert end.code == 2, end
-    levels = {row["check"]: row["level"] for row in end.json["checks"]}
+def test_doctor_reports_unknown_namespace_as_separate_check(harness):
+    result = harness.run("doctor", "--json", env={**harness.env, "TEMPORAL_NAMESPACE": "typo"})
+    assert result.code == 2, result
+    levels = {check["check"]: check["level"] for check in result.json["checks"]}
     assert levels == {"configuration": "ok", "Temporal": "ok", "namespace": "fail"}
 
 
-def test_a_worker_with_an_unknown_namespace(harness):
-    """It says so and ends, as everything else does; it never says that it runs."""
+def test_worker_exits_on_unknown_namespace(harness):
+    """It never logs that it has started."""
     env = {**harness.env, "MEMBERFLOW_CLUSTERS": str(harness.clusters_file), "TEMPORAL_NAMESPACE": "typo"}
-    end = harness.run("worker", env=env)
-    assert (end.code, "has no namespace 'typo'" in end.stderr, "worker started" in end.stderr) == (2, True, False), end
+    result = harness.run("worker", env=env)
+    assert (result.code, "has no namespace 'typo'" in result.stderr, "worker started" in result.stderr) == (
+        2,
+        True,
+        False,
+    ), result
 
 
-async def test_a_server_that_dies_between_two_calls(tmp_path):
-    """A call on an open connection that fails is as good as no connection."""
+async def test_request_to_killed_server_maps_to_unavailable(tmp_path):
     server = DevServer(tmp_path)
     client = await server.start(quiet_runtime())
     server.kill()
     with pytest.raises(RPCError) as caught:
         await client.get_workflow_handle("x").describe()
     error = to_command_error(caught.value)
-    assert (error.code, "is out of reach" in error.message) == (UNAVAILABLE, True)
+    assert (error.code, "is unreachable" in error.message) == (UNAVAILABLE, True)
 
 
-async def test_an_apply_whose_server_stays_away(tmp_path, monkeypatch, capsys):
-    """As with one change: it is said once, and in the end the command ends. The apply goes on without it."""
+async def test_following_an_apply_gives_up_after_long_outage(tmp_path, monkeypatch, capsys):
+    """The outage is reported once. The apply itself continues without the command."""
     monkeypatch.setattr(follow, "_OUTAGE_REPORT_DELAY", 0.1)
-    monkeypatch.setattr(follow, "_OUTAGE_TIMEOUT", 11.0)  # one call takes up to 10: the SDK tries again
+    monkeypatch.setattr(follow, "_OUTAGE_TIMEOUT", 11.0)  # with SDK retries, one request takes up to 10 s
     server = DevServer(tmp_path)
     client = await server.start(quiet_runtime())
     handle = client.get_workflow_handle(apply_id("prod"))
     server.kill()
-    with pytest.raises(CommandError) as left:
+    with pytest.raises(CommandError) as caught:
         await follow_on_terminal(client, handle)
-    assert (left.value.code, "is out of reach" in left.value.message) == (UNAVAILABLE, True)
-    assert capsys.readouterr().err.count("is out of reach") == 1
+    assert (caught.value.code, "is unreachable" in caught.value.message) == (UNAVAILABLE, True)
+    assert capsys.readouterr().err.count("is unreachable") == 1
 
 
 @pytest.mark.parametrize(
@@ -129,15 +131,15 @@ async def test_an_apply_whose_server_stays_away(tmp_path, monkeypatch, capsys):
         (RPCStatusCode.INVALID_ARGUMENT, FAILED),
     ],
 )
-def test_what_temporal_s_codes_mean(status, code):
-    """Whoever is not let in looks at the key first; the rest is told as it came."""
-    error = to_command_error(RPCError("so it is", status, b""))
-    assert (error.code, "so it is" in error.message) == (code, True)
+def test_grpc_status_maps_to_exit_code(status, code):
+    """The server's message is preserved, and access errors point to the API key."""
+    error = to_command_error(RPCError("server message", status, b""))
+    assert (error.code, "server message" in error.message) == (code, True)
     assert ("TEMPORAL_API_KEY" in error.hint) is (code == USAGE)
 
 
-class NobodyMayIn(grpc.GenericRpcHandler):
-    """Answers every call as a server does that knows no such key."""
+class RejectingHandler(grpc.GenericRpcHandler):
+    """Rejects every request, like a server that does not know the API key."""
 
     def service(self, _):
         def refuse(_, context):
@@ -146,21 +148,21 @@ class NobodyMayIn(grpc.GenericRpcHandler):
         return grpc.unary_unary_rpc_method_handler(refuse)
 
 
-def test_a_key_that_nobody_knows(harness):
-    """Exit 2: the server was reached, and another address would not help."""
-    server = grpc.server(futures.ThreadPoolExecutor(2), handlers=[NobodyMayIn()])
+def test_invalid_api_key_exits_with_2(harness):
+    """The server was reached, so this is a configuration error rather than an outage."""
+    server = grpc.server(futures.ThreadPoolExecutor(2), handlers=[RejectingHandler()])
     port = server.add_insecure_port("127.0.0.1:0")
     server.start()
     env = {**harness.env, "TEMPORAL_ADDRESS": f"127.0.0.1:{port}", "MEMBERFLOW_CLUSTERS": str(harness.clusters_file)}
-    end, worker = harness.run("status", "prod", "--json", env=env), harness.run("worker", env=env)
+    result, worker = harness.run("status", "prod", "--json", env=env), harness.run("worker", env=env)
     server.stop(None)
-    assert (end.code, worker.code) == (2, 2), (end, worker)
-    assert "TEMPORAL_API_KEY" in error_of(end)
+    assert (result.code, worker.code) == (2, 2), (result, worker)
+    assert "TEMPORAL_API_KEY" in error_of(result)
     assert "TEMPORAL_API_KEY" in worker.stderr
 
 
-def test_what_nobody_expected(harness):
-    """Traceback and one object, and the exit code that scripts know; not that of a crash."""
+def test_unexpected_exception_prints_traceback_and_json(harness):
+    """The exit code is the documented 1."""
     program = """
 import sys
 from memberflow import __main__ as cli
@@ -173,28 +175,28 @@ def boom(json: options.Json = False):
 sys.argv = ["memberflow", "boom", "--json"]
 cli.main()
 """
-    ran = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, timeout=60, check=False)
-    assert (ran.returncode, "Traceback" in ran.stderr) == (1, True), ran
-    assert json.loads(ran.stdout)["error"] == "unexpected error: KeyError: 'lost'"
+    result = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, timeout=60, check=False)
+    assert (result.returncode, "Traceback" in result.stderr) == (1, True), result
+    assert json.loads(result.stdout)["error"] == "unexpected KeyError: 'lost'"
 
 
-def test_an_interrupt_while_the_commands_load():
-    """Ctrl-C right after Enter gives the exit code of an interrupt, and no traceback."""
+def test_interrupt_during_imports_exits_with_130():
+    """Ctrl-C right after Enter must not print a traceback."""
     program = """
 import runpy, signal, sys
 signal.signal(signal.SIGINT, signal.default_int_handler)
 sys.addaudithook(lambda event, args: event == "import" and args[0] == "typer" and signal.raise_signal(signal.SIGINT))
 runpy.run_module("memberflow", run_name="__main__")
 """
-    ran = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, timeout=60, check=False)
-    assert (ran.returncode, ran.stderr) == (130, ""), ran
+    result = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, timeout=60, check=False)
+    assert (result.returncode, result.stderr) == (130, ""), result
 
 
-# ---- workers ----
+# ---- Workers ----
 
 
-def test_a_worker_that_has_just_died(dedicated):
-    """Temporal lists it for a minute more: everybody who asks hears soon that nobody answers, and why."""
+def test_recently_killed_worker_is_reported_promptly(dedicated):
+    """Temporal lists it as a poller for another minute, so commands must notice that it does not respond."""
     new = dedicated.join_until_added()
     cancelled = dedicated.real.new_member().name
     queued = dedicated.run(
@@ -202,8 +204,8 @@ def test_a_worker_that_has_just_died(dedicated):
     )
     assert queued.code == 0, queued
     dedicated.kill()
-    started = time.monotonic()
-    asked = {
+    started_at = time.monotonic()
+    commands = {
         name: dedicated.command(*args, "--json")
         for name, args in {
             "status": ("status", dedicated.cluster),
@@ -212,79 +214,82 @@ def test_a_worker_that_has_just_died(dedicated):
             "cancel": ("cancel", dedicated.cluster, cancelled, "--requested-by", "dora"),
         }.items()
     }
-    ends = {name: command.wait(60) for name, command in asked.items()}
-    assert time.monotonic() - started < 2 * SOON
-    assert {end.code for end in ends.values()} == {3}, [str(end) for end in ends.values()]
-    rows = {row["check"]: row["level"] for row in ends.pop("doctor").json["checks"]}
-    assert (rows["workers"], rows["clusters"]) == ("ok", "fail")
-    told = {name: error_of(end) for name, end in ends.items()}
-    assert "no worker answered" in told["status"]
-    assert "nothing was started" not in "".join(told.values())
-    assert "Temporal keeps the cancel" in told["cancel"]
-    unasked = dedicated.run("env", dedicated.cluster, new.name, "--json")
-    assert (unasked.code, "no worker answers for the handover" in error_of(unasked)) == (3, True), unasked
+    results = {name: command.wait(60) for name, command in commands.items()}
+    assert time.monotonic() - started_at < 2 * FAIL_FAST_TIMEOUT
+    assert {result.code for result in results.values()} == {3}, [str(result) for result in results.values()]
+    levels = {check["check"]: check["level"] for check in results.pop("doctor").json["checks"]}
+    assert (levels["workers"], levels["clusters"]) == ("ok", "fail")
+    message = {name: error_of(result) for name, result in results.items()}
+    assert "no worker responded" in message["status"]
+    assert "nothing was started" not in "".join(message.values()).lower()
+    assert "the cancellation stays pending" in message["cancel"]
+    env_result = dedicated.run("env", dedicated.cluster, new.name, "--json")
+    assert (env_result.code, "no worker responded to the member env query" in error_of(env_result)) == (3, True), (
+        env_result
+    )
     dedicated.start()
-    end = dedicated.run("watch", dedicated.cluster, cancelled, "--json")
-    assert (end.code, end.json["outcome"]) == (1, "cancelled"), end
-    assert end.json["reason"] == "cancelled by dora"
+    result = dedicated.run("watch", dedicated.cluster, cancelled, "--json")
+    assert (result.code, result.json["outcome"]) == (1, "cancelled"), result
+    assert result.json["reason"] == "cancelled by dora"
     assert dedicated.run("cancel", dedicated.cluster, new.name).code == 0
 
 
-def test_a_cancel_that_no_worker_has_heard(dedicated):
-    """From that moment on the handover is dead, for `env` and for whoever attaches; the next worker rolls back."""
+def test_pending_cancellation_invalidates_member_env(dedicated):
+    """Neither `env` nor an attaching join provides it, and the next worker rolls the join back."""
     new = dedicated.join_until_added()
     join = ("join", dedicated.cluster, new.name, "--peer-url", new.peer_url, "--json", "--until", "added")
     dedicated.kill()
     assert dedicated.run("cancel", dedicated.cluster, new.name).code == 3
-    dead = dedicated.run("env", dedicated.cluster, new.name, "--json")
-    assert (dead.code, "is being cancelled" in error_of(dead)) == (1, True), dead
-    attached = dedicated.run(*join, "--timeout", "0s")  # one look
+    env_result = dedicated.run("env", dedicated.cluster, new.name, "--json")
+    assert (env_result.code, "is being cancelled" in error_of(env_result)) == (1, True), env_result
+    attached = dedicated.run(*join, "--timeout", "0s")  # poll once
     assert (attached.code, attached.json["outcome"]) == (4, "started"), attached
     dedicated.start()
-    end = dedicated.run("watch", dedicated.cluster, new.name, "--json")
-    assert (end.code, end.json["outcome"]) == (1, "cancelled"), end
+    result = dedicated.run("watch", dedicated.cluster, new.name, "--json")
+    assert (result.code, result.json["outcome"]) == (1, "cancelled"), result
     assert len(dedicated.real.member_list()) == 3
 
 
-def test_a_queue_that_no_worker_serves(dedicated):
-    """The cluster's own task queue: a question says so at once, and a join waits for a worker and goes on with it."""
+def test_cluster_task_queue_without_worker(dedicated):
+    """Inspections fail immediately. A join waits, and continues once a worker polls the queue."""
     site = f"{dedicated.cluster}-far"
     dedicated.write(site, more='task_queue = "far-away"')
-    join = dedicated.command("join", site, *A_JOIN, "--until", "added", "--json")
-    questions = (("status", site), ("join", site, *A_JOIN, "--dry-run"), ("doctor",))
-    asked = [dedicated.command(*args, "--json") for args in questions]
-    says = "no worker polls the task queue 'far-away' of this cluster: `memberflow worker --serve far-away`"
-    eventually(lambda: says in join.stderr_so_far(), "the join to say what is missing", SOON)
-    status, plan, doctor = (command.wait(60) for command in asked)
-    for end in (status, plan):
-        assert (end.code, "NoWorker" in error_of(end)) == (3, True), end
+    join = dedicated.command("join", site, *JOIN_ARGS, "--until", "added", "--json")
+    inspections = (("status", site), ("join", site, *JOIN_ARGS, "--dry-run"), ("doctor",))
+    commands = [dedicated.command(*args, "--json") for args in inspections]
+    message = "no worker is polling this cluster's task queue 'far-away'; run `memberflow worker --serve far-away`"
+    eventually(lambda: message in join.stderr_so_far(), "the join to report the missing worker", FAIL_FAST_TIMEOUT)
+    status, plan, doctor = (command.wait(60) for command in commands)
+    for result in (status, plan):
+        assert (result.code, result.json["reason_code"], "NoWorker" in error_of(result)) == (3, "NoWorker", True), (
+            result
+        )
     assert doctor.code == 3, doctor
-    row = next(row for row in doctor.json["checks"] if row["check"] == f"cluster {site}")
-    assert (row["ok"], "'far-away'" in row["verdict"]) == (False, True)
+    check = next(check for check in doctor.json["checks"] if check["check"] == f"cluster {site}")
+    assert (check["ok"], "'far-away'" in check["verdict"]) == (False, True)
     dedicated.serve("far-away")
-    end = join.wait(60)
-    assert (end.code, end.json["outcome"]) == (0, "added"), end
+    result = join.wait(60)
+    assert (result.code, result.json["outcome"]) == (0, "added"), result
 
 
-def test_steering_where_no_worker_has_been_for_long(harness):
-    """A change on a queue that nobody polls: the answer takes no time-out."""
+def test_cancel_without_any_worker_fails_fast(harness):
     env = {**harness.env, "MEMBERFLOW_TASK_QUEUE": f"nobody-{free_port()}"}
     workflow_id = "memberflow:prod:join:lonely"
     request = '{"cluster": "prod", "name": "lonely", "peer_urls": ["http://127.0.0.1:1"]}'
     args = ("--workflow-id", workflow_id, "--type", "JoinMember", "--task-queue", env["MEMBERFLOW_TASK_QUEUE"])
     harness.temporal("workflow", "start", *args, "--input", request)
-    started = time.monotonic()
-    end = harness.run("cancel", "prod", "lonely", "--json", env=env)
-    assert time.monotonic() - started < SOON
-    assert (end.code, "Temporal keeps the cancel" in error_of(end)) == (3, True), end
+    started_at = time.monotonic()
+    result = harness.run("cancel", "prod", "lonely", "--json", env=env)
+    assert time.monotonic() - started_at < FAIL_FAST_TIMEOUT
+    assert (result.code, "the cancellation stays pending" in error_of(result)) == (3, True), result
     harness.terminate(workflow_id)
 
 
-# ---- a rollback ----
+# ---- Rollback ----
 
 
-def test_a_handover_dies_when_the_rollback_begins(harness, tmp_path):
-    """Neither `env` nor a join that attaches gives it out, however long the rollback takes."""
+def test_rollback_invalidates_member_env_immediately(harness, tmp_path):
+    """Neither `env` nor an attaching join provides it, however long the rollback takes."""
     cluster = harness.cluster()
     join = cluster.join(cluster.new_member())
     join.member_env()
@@ -292,13 +297,13 @@ def test_a_handover_dies_when_the_rollback_begins(harness, tmp_path):
     workflow_id = cluster.workflow_id(join.new)
     harness.cancel(workflow_id)
     eventually(lambda: harness.view(workflow_id)["stage"] == "rollback", "the rollback")
-    dead = harness.run("env", cluster.name, join.new.name, "--json")
-    assert (dead.code, "its values must not be used" in error_of(dead)) == (1, True), dead
+    env_result = harness.run("env", cluster.name, join.new.name, "--json")
+    assert (env_result.code, "the member env must not be used" in error_of(env_result)) == (1, True), env_result
     file = tmp_path / "late.env"
     late = ("--peer-url", join.new.peer_url, "--env-file", str(file), "--until", "added", "--timeout", "2s", "--json")
     attached = harness.run("join", cluster.name, join.new.name, *late)
     assert (attached.code, attached.json["outcome"], file.exists()) == (4, "started", False), attached
     for relay in cluster.relays.values():
         relay.faults.clear()
-    end = join.wait()
-    assert (end.code, end.json["outcome"]) == (1, "cancelled"), end
+    result = join.wait()
+    assert (result.code, result.json["outcome"]) == (1, "cancelled"), result

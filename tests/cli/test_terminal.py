@@ -1,146 +1,126 @@
-"""The commands of an operator's day, on a terminal of 80 columns: the answer first, and a next step that runs."""
+"""Everyday commands on an 80-column terminal: the result comes first, every line fits, and every hint works."""
 
 from __future__ import annotations
 
-import fcntl
-import os
-import pty
 import re
-import struct
-import termios
-from pathlib import Path
-from threading import Thread
 
 import pytest
+from pseudo_terminal import COLUMNS, ESCAPE_SEQUENCE, Terminal
 from typer import Context
 from typer.main import get_command
 
 from memberflow.__main__ import app
 from support.harness.command import _ForkedCommand
 
-COLUMNS = 80
-CONTROL = re.compile(r"\x1b\[[0-9;?]*[A-Za-z]")
-# It is never split, and the folder of a test can be longer than a line.
+# Paths are never split, and a test's directory can be longer than a line.
 PATH = re.compile(r"/\S+")
-# These change nothing, so a next step that names one is tried.
-LOOKS = ("status", "watch", "env", "changes")
-
-
-class Screen:
-    """A terminal of 80 columns, and all that was written to it."""
-
-    def __init__(self):
-        self._ours, theirs = pty.openpty()
-        fcntl.ioctl(theirs, termios.TIOCSWINSZ, struct.pack("HHHH", 40, COLUMNS, 0, 0))
-        self._theirs = theirs
-        self.path = Path(os.ttyname(theirs))
-        self._written = b""
-        self._reading = Thread(target=self._read)
-        self._reading.start()
-
-    def _read(self):
-        while True:
-            try:
-                self._written += os.read(self._ours, 4096)
-            except OSError:  # its last writer has closed it
-                return
-
-    def close(self):
-        """The text, after the last writer has ended."""
-        os.close(self._theirs)
-        self._reading.join()
-        os.close(self._ours)
-        return self._written.decode().replace("\r\n", "\n")
+# The progress lines that precede a result on stderr.
+PROGRESS = re.compile(r"\A(?:(?:Running preflight checks|\[\d/\d\] .*| {6}.*)\n)*")
+# A hint that suggests one of these commands is executed.
+READ_ONLY_COMMANDS = ("status", "watch", "env", "changes")
 
 
 @pytest.fixture
-def typed(harness):
-    """Types a command. Returns its exit code and its answer, after a look at every line that it wrote."""
+def run_on_terminal(harness):
+    """Return a function that runs a command, checks its line widths and hints, and returns its exit code and result."""
 
-    def run(*words):
-        out, err = Screen(), Screen()
-        code = _ForkedCommand({**harness.env, "TERM": "xterm"}, words, out.path, err.path).wait(120)
-        answer, beside = out.close(), err.close()
-        lines = [line for text in (answer, beside) for line in re.split(r"[\r\n]", CONTROL.sub("", text))]
-        assert [line for line in lines if len(line) > COLUMNS and not PATH.fullmatch(line)] == [], words
-        # What was drawn before is gone by now.
-        told = CONTROL.sub("", answer) or CONTROL.split(beside)[-1]
-        for step in next_steps(told):
-            check_step(harness, step)
-        return code, " ".join(told.split())
+    def run(*args):
+        stdout, stderr = Terminal(), Terminal()
+        code = _ForkedCommand({**harness.env, "TERM": "xterm"}, args, stdout.path, stderr.path).wait(120)
+        stdout.close()
+        stderr.close()
+        lines = re.split(r"[\r\n]", ESCAPE_SEQUENCE.sub("", f"{stdout.output}\n{stderr.output}"))
+        assert [line for line in lines if len(line) > COLUMNS and not PATH.fullmatch(line)] == [], args
+        text = stdout.screen or PROGRESS.sub("", stderr.screen)
+        for hint in suggested_commands(text):
+            assert_command_works(harness, hint)
+        return code, " ".join(text.split())
 
     return run
 
 
-def next_steps(text):
-    """The commands that a `Next:` names, without the line breaks of the terminal."""
-    for paragraph in re.findall(r"^Next: (.*?)(?=^\S+:|^ |\Z)", text, re.MULTILINE | re.DOTALL):
+def suggested_commands(text):
+    """Yield the arguments of each `memberflow` command in a `Next:` hint."""
+    for paragraph in re.findall(r"^Next: (.*?)(?=^\S+:|^  (?!memberflow)|\Z)", text, re.MULTILINE | re.DOTALL):
+        yield from re.findall(r"^  memberflow (.+)", paragraph, re.MULTILINE)
         yield from re.findall(r"`memberflow ([^`]+)`", " ".join(paragraph.replace("\\\n", " ").split()))
 
 
-def check_step(harness, step):
-    """The command exists with these arguments. One that only looks is run."""
-    words, group = step.split(), get_command(app)
-    name, command, rest = group.resolve_command(Context(group), words)
+def assert_command_works(harness, hint):
+    """Assert that the arguments parse, and run the command if it is read-only."""
+    args, group = hint.split(), get_command(app)
+    name, command, rest = group.resolve_command(Context(group), args)
     command.make_context(name, rest)
-    if name in LOOKS:
-        waits = ["--timeout", "0s"] if name == "watch" else []
-        assert harness.run(*words, *waits).code in (0, 1, 4), step
+    if name in READ_ONLY_COMMANDS:
+        timeout = ["--timeout", "0s"] if name == "watch" else []
+        assert harness.run(*args, *timeout).code in (0, 1, 4), hint
 
 
-def test_the_day_of_an_operator(harness, typed, tmp_path):
-    """A join that is asked for, started and watched, and removals that are refused on the way."""
+def test_join_lifecycle_and_refused_removals(harness, run_on_terminal, tmp_path):
     cluster = harness.cluster()
     new, name, voter = cluster.new_member(), cluster.name, cluster.members[0].name
     url = ("--peer-url", new.peer_url)
-    assert typed("status", name)[1].startswith(f"{name}: 3 voters, etcd 3.")
-    code, told = typed("join", name, new.name, *url, "--dry-run")
-    can = f"{new.name} can join {name} now: 3 voters become 4, and 1 may die, as before."
-    assert (code, told.startswith(can)) == (0, True), told
+    assert run_on_terminal("status", name)[1].startswith(
+        f"Cluster {name}: 3/3 voters healthy, failure tolerance 1, etcd 3."
+    )
+    code, text = run_on_terminal("join", name, new.name, *url, "--dry-run")
+    headline = f"Would add {new.name} to {name}: 4 voters (was 3), failure tolerance 1 (unchanged)."
+    assert (code, text.startswith(headline)) == (0, True), text
     file = tmp_path / "join.env"
-    code, told = typed("join", name, new.name, *url, "--until", "added", "--env-file", str(file))
-    added = rf"{new.name} is added to {name} as a learner \([\d.]+ s\)\. Next: start etcd"
-    assert (code, bool(re.match(added, told))) == (0, True), told
-    told = typed("status", name)[1]
-    assert f"Running: {new.name} joins {name}: 2/4 starts" in told
-    assert re.search(rf"{new.name} [0-9a-f]+ learner not started", told)
-    code, told = typed("watch", name, new.name, "--timeout", "1s")
-    assert (code, told.startswith(f"The time is over, and the change is open: {new.name} joins")) == (4, True), told
+    code, text = run_on_terminal("join", name, new.name, *url, "--until", "added", "--env-file", str(file))
+    added = rf"Added {new.name} to {name} as a learner \([\d.]+s\)\. Next: start etcd"
+    assert (code, bool(re.match(added, text))) == (0, True), text
+    text = run_on_terminal("status", name)[1]
+    assert f"running Add {new.name} to {name}: [2/4] Waiting for {new.name} to start" in text
+    assert re.search(rf"{new.name} [0-9a-f]+ learner not started", text)
+    code, text = run_on_terminal("watch", name, new.name, "--timeout", "1s")
+    headline = f"Timed out waiting. The change is still running. Add {new.name} to {name}"
+    assert (code, text.startswith(headline)) == (4, True), text
 
-    told = typed("remove", name, new.name)[1]
-    assert told.startswith(f"Refused, nothing was changed: {new.name} is being joined at this moment"), told
-    code, told = typed("remove", name, voter)
-    assert (code, told.startswith("Refused, nothing was changed: 3 voters would become 2")) == (5, True), told
-    assert f"Next: `memberflow replace {name} {voter} NAME --peer-url URL`" in told
-    assert typed("remove", name, voter, "--dry-run")[1].startswith("Refused: 3 voters would become 2")
-    code, told = typed("remove", name, "etcd-33")
-    assert (code, "has no member etcd-33, and this command has no record of removing it" in told) == (5, True), told
-    assert typed("remove", name, "etcd-33", "--ignore-missing")[0] == 0
+    text = run_on_terminal("remove", name, new.name)[1]
+    assert text.startswith(f"Error: another change is currently adding {new.name}"), text
+    assert "(BeingJoined). No changes were made." in text
+    code, text = run_on_terminal("remove", name, voter)
+    assert (code, text.startswith(f"Error: cannot remove {voter}: 2 voters would remain")) == (5, True), text
+    assert (
+        f"No changes were made. Next: replace it instead with memberflow replace {name} {voter} NAME --peer-url URL"
+        in text
+    )
+    assert run_on_terminal("remove", name, voter, "--dry-run")[1].startswith(
+        f"Would be refused: cannot remove {voter}: 2 voters"
+    )
+    code, text = run_on_terminal("remove", name, "etcd-33")
+    assert (code, "has no member etcd-33, and there is no record of this command removing it" in text) == (5, True), (
+        text
+    )
+    assert run_on_terminal("remove", name, "etcd-33", "--ignore-missing")[0] == 0
 
     new.start(dict(line.split("=", 1) for line in file.read_text().splitlines()))
-    code, told = typed("watch", name, new.name)
-    assert (code, told.startswith(f"{new.name} votes in {name} (")) == (0, True), told
-    code, told = typed("doctor")
-    assert (code, told.startswith("Temporal, the workers and cluster")) == (0, True), told
-    assert typed("watch", name) == (0, f"No change of {name} is open.")
-    assert f"join {new.name}: promoted" in typed("changes", name)[1]
+    code, text = run_on_terminal("watch", name, new.name)
+    assert (code, text.startswith(f"Added {new.name} to {name} as a voter (")) == (0, True), text
+    code, text = run_on_terminal("doctor")
+    assert (code, text.startswith("Temporal and the workers are available. Reachable clusters: ")) == (0, True), text
+    assert run_on_terminal("watch", name) == (0, f"No changes are running in {name}.")
+    assert f"join {new.name} promoted" in run_on_terminal("changes", name)[1]
 
 
-def test_a_cancelled_join(harness, typed):
-    """Its values are over, and the next step says how to get new ones."""
+def test_env_after_cancelled_join(harness, run_on_terminal):
     cluster = harness.cluster()
     new, name = cluster.new_member(), cluster.name
-    assert typed("join", name, new.name, "--peer-url", new.peer_url, "--no-wait")[0] == 0
-    assert typed("cancel", name, new.name)[1].startswith(f"The join of {new.name} is cancelled by ")
-    code, told = typed("env", name, new.name)
-    assert (code, "did not succeed: its values must not be used" in told) == (1, True), told
+    assert run_on_terminal("join", name, new.name, "--peer-url", new.peer_url, "--no-wait")[0] == 0
+    assert re.match(
+        f"(Rolled back|Stopped) the join of {new.name}: cancelled by ", run_on_terminal("cancel", name, new.name)[1]
+    )
+    code, text = run_on_terminal("env", name, new.name)
+    assert (code, f"must not be used, because the join of {new.name} did not succeed" in text) == (1, True), text
 
 
-def test_a_refused_join(harness, typed):
-    """There never were values, and the same join again would not bring any."""
+def test_env_after_refused_join(harness, run_on_terminal):
+    """There never was a member env, and repeating the join would not produce one."""
     cluster = harness.cluster()
     voter, name = cluster.members[0].name, cluster.name
-    assert typed("join", name, voter, "--peer-url", cluster.new_member().peer_url)[0] == 5
-    code, told = typed("env", name, voter)
-    assert (code, f"was refused, so there are no values: the name {voter} belongs to" in told) == (1, True), told
-    assert f"Next: `memberflow status {name}`" in told
+    assert run_on_terminal("join", name, voter, "--peer-url", cluster.new_member().peer_url)[0] == 5
+    code, text = run_on_terminal("env", name, voter)
+    message = f"no member env is available, because the join of {voter} was refused: the name {voter} "
+    assert (code, message in text) == (1, True), text
+    assert f"Next: check the members: memberflow status {name}" in text

@@ -1,4 +1,4 @@
-"""A machine with a clusters file and no word about Temporal: commands bring their own, and so does `memberflow up`."""
+"""The local Temporal dev server and worker, started either automatically by a command or by `memberflow up`."""
 
 from __future__ import annotations
 
@@ -11,6 +11,7 @@ import subprocess
 import sys
 import time
 from contextlib import closing, suppress
+from pathlib import Path
 
 import pytest
 from machine import Machine
@@ -22,15 +23,15 @@ from support.harness.core import eventually
 
 @pytest.fixture
 def machines(harness):
-    """Makes machines."""
-    made = []
+    """Yield a factory for machines, which are destroyed after the test."""
+    created = []
 
     def make():
-        made.append(Machine(harness))
-        return made[-1]
+        created.append(Machine(harness))
+        return created[-1]
 
     yield make
-    for machine in made:
+    for machine in created:
         machine.destroy()
 
 
@@ -39,42 +40,40 @@ def machine(machines):
     return machines()
 
 
-def test_a_join_needs_nothing_but_a_clusters_file(harness, machine):
-    """Everything is killed in the middle, as by a power cut. The first command afterwards finds the join as it was."""
+def test_join_needs_only_a_clusters_file_and_survives_power_loss(harness, machine):
+    """Every process is killed mid-join. The next command restarts them, and the join resumes."""
     cluster = harness.cluster()
     new, file = cluster.new_member(), machine.state / "join.env"
     join = ("join", cluster.name, new.name, "--peer-url", new.peer_url, "--env-file", str(file), "--json")
     added = machine.run(*join, "--until", "added")
     assert (added.code, added.json["outcome"]) == (0, "added"), added
-    assert added.stderr.count("start in the background") == 1
+    assert added.stderr.count("Starting a local Temporal dev server and a worker") == 1
     assert "sdk_core" not in added.stderr
     os.kill(machine.supervisor_info()["pid"], signal.SIGKILL)
-    eventually(lambda: not machine.is_locked(), "the end of all processes")
+    eventually(lambda: not machine.is_locked(), "all processes to exit")
 
-    values = file.read_text()
+    member_env = file.read_text()
     file.unlink()
     env = machine.run("env", cluster.name, new.name, "--env-file", str(file))
-    assert (env.code, env.stdout, file.read_text()) == (0, "", values), env
-    goes_on = f"the join of {new.name} in {cluster.name}, asked for on "
-    assert (goes_on in env.stderr, f"`memberflow cancel {cluster.name} {new.name}` stops it" in env.stderr) == (
-        True,
-        True,
-    )
+    assert (env.code, env.stdout, file.read_text()) == (0, "", member_env), env
+    resuming = f"Resuming the join of {new.name} in {cluster.name}, requested on "
+    assert resuming in env.stderr
+    assert f"To stop it, run `memberflow cancel {cluster.name} {new.name}`" in env.stderr
     other = machine.run("env", cluster.name, "another", "--env-file", str(file))
-    assert (other.code, file.read_text()) == (2, values), other
+    assert (other.code, file.read_text()) == (2, member_env), other
 
     again = machine.command(*join)
-    eventually(lambda: " starts" in again.stderr_so_far(), "the join to be followed")
+    eventually(lambda: "[2/4] Waiting for" in again.stderr_so_far(), "the command to attach")
     new.start(dict(line.split("=", 1) for line in file.read_text().splitlines()))
-    ended = again.wait()
-    assert (ended.code, ended.json["outcome"], ended.json["attempts"]["add"]) == (0, "promoted", 1), ended
+    result = again.wait()
+    assert (result.code, result.json["outcome"], result.json["attempts"]["add"]) == (0, "promoted", 1), result
     assert machine.run("down", "--json").json["stopped"] is True
     assert not machine.is_locked()
     assert machine.run("down", "--json").json["stopped"] is False
 
 
-def test_three_machines_join_one_cluster_at_once(harness, machines):
-    """Each with a Temporal of its own: the joins wait for each other's learner, and all become voters."""
+def test_concurrent_joins_from_three_machines(harness, machines):
+    """Each has its own Temporal, so the joins are serialized only by etcd's learner slot."""
     cluster = harness.cluster(fresh=True)
     cluster.single_use = True
     joins = []
@@ -88,73 +87,91 @@ def test_three_machines_join_one_cluster_at_once(harness, machines):
         new, file, command = eventually(lambda: next((j for j in waiting if j[1].exists()), None), "the next learner")
         new.start(dict(line.split("=", 1) for line in file.read_text().splitlines()))
         waiting.remove((new, file, command))
-    ends = [command.wait() for _, _, command in joins]
-    assert [end.json["outcome"] for end in ends] == ["promoted"] * 3, [str(end) for end in ends]
-    assert sum(not row.isLearner for row in cluster.member_list()) == 6
+    results = [command.wait() for _, _, command in joins]
+    assert [result.json["outcome"] for result in results] == ["promoted"] * 3, [str(result) for result in results]
+    assert sum(not entry.isLearner for entry in cluster.member_list()) == 6
 
 
-@pytest.mark.filterwarnings("ignore:subprocess .* is still running")  # the late one ends by itself
-def test_commands_of_one_moment_share_one(harness, machine):
-    """And with the Temporal of the machine's own port, or of another user, they have nothing to do."""
+@pytest.mark.filterwarnings("ignore:subprocess .* is still running")  # the second supervisor exits on its own
+def test_concurrent_commands_share_one_dev_server(harness, machine):
     cluster = harness.cluster()
-    asked = [machine.command("status", cluster.name, "--json") for _ in range(3)]
-    ends = [command.wait() for command in asked]
-    assert [end.code for end in ends] == [0, 0, 0], [str(end) for end in ends]
+    commands = [machine.command("status", cluster.name, "--json") for _ in range(3)]
+    results = [command.wait() for command in commands]
+    assert [result.code for result in results] == [0, 0, 0], [str(result) for result in results]
     assert set(machine.processes()) == {"supervisor", "worker", "temporal"}
-    launch(machine.directory, {"clusters_file": "", "port": None, "ui_port": None, "idle": 1})  # as if it had seen none
+    launch(machine.directory, {"clusters_file": "", "port": None, "ui_port": None, "idle": 1})  # a late racer
     assert set(machine.processes()) == {"supervisor", "worker", "temporal"}
 
 
-@pytest.mark.filterwarnings("ignore:subprocess .* is still running")  # it outlives the process that starts it
-def test_it_ends_when_nothing_needs_it(harness, machine):
-    """Neither a command nor an open change. Here that takes two seconds, and not fifteen minutes."""
+@pytest.mark.filterwarnings("ignore:subprocess .* is still running")  # the supervisor outlives its parent
+def test_dev_server_stops_when_idle(harness, machine):
+    """An open change keeps it running. The idle timeout is 2 s here, instead of 15 minutes."""
     cluster = harness.cluster()
     new = cluster.new_member()
     background = start(machine.directory, harness.clusters_file, idle=2.0)
     join = ("join", cluster.name, new.name, "--peer-url", new.peer_url, "--until", "added")
     assert machine.run(*join).code == 0
     background.connection.close()
-    time.sleep(5)  # that nothing ends can't be waited for
+    time.sleep(5)  # longer than the idle timeout
     assert machine.is_locked()
     assert machine.run("cancel", cluster.name, new.name).code == 0
-    eventually(lambda: not machine.is_locked(), "its end")
+    eventually(lambda: not machine.is_locked(), "the idle shutdown")
 
 
-def test_what_ends_starts_again_until_down(harness, machine):
-    """A killed worker and a killed Temporal come back. Ctrl-C ends `up`, and all of it."""
+def test_up_restarts_killed_processes_until_interrupted(harness, machine):
     harness.cluster()
     up = machine.command("up")
-    eventually(lambda: "Temporal's UI" in up.stderr_so_far(), "everything to answer")
+    eventually(lambda: "Temporal UI" in up.stderr_so_far(), "the dev server to start")
     for name in ("worker", "temporal"):
         killed = machine.processes()[name]
         os.kill(killed, signal.SIGKILL)
-        eventually(lambda name=name, killed=killed: machine.processes().get(name, killed) != killed, f"another {name}")
+        eventually(
+            lambda name=name, killed=killed: machine.processes().get(name, killed) != killed, f"{name} to restart"
+        )
     checked = machine.run("doctor", "--json")
-    assert (checked.code, {row["level"] for row in checked.json["checks"]}) == (0, {"ok"}), checked
+    assert (checked.code, {entry["level"] for entry in checked.json["checks"]}) == (0, {"ok"}), checked
     other = machine.run("up", "--port", str(free_port()))
     assert (other.code, "(port: none)" in other.stderr) == (2, True), other
     up.interrupt()
-    ended = up.wait()
-    assert (ended.code, "the data is kept" in ended.stderr) == (0, True), ended
+    result = up.wait()
+    assert (result.code, "Its data is kept" in result.stderr) == (0, True), result
     assert not machine.is_locked()
 
 
-def test_a_command_hears_that_it_was_stopped(harness, machine):
-    """At once, and with the way to go on."""
+def test_down_ends_connected_command_with_hint(harness, machine):
     cluster = harness.cluster()
     new = cluster.new_member()
     join = machine.command("join", cluster.name, new.name, "--peer-url", new.peer_url)
-    eventually(lambda: "has not started" in join.stderr_so_far(), "the learner")
+    eventually(lambda: "[2/4] Waiting for" in join.stderr_so_far(), "the learner")
     assert machine.run("down").code == 0
-    ended = join.wait(10)
-    assert (ended.code, "were stopped\nNext: run the command again" in ended.stderr) == (3, True), ended
+    result = join.wait(10)
+    assert (result.code, "were stopped\nNext: run the command again" in result.stderr) == (3, True), result
 
 
-# ---- its data ----
+def test_shutdown_with_connected_command_logs_no_traceback(machine):
+    machine.write_clusters_file()
+    up = machine.command("up")
+    eventually(lambda: "Temporal UI" in up.stderr_so_far(), "the dev server to start")
+    supervisor = Path(f"/proc/{machine.supervisor_info()['pid']}/cmdline")
+    assert machine.run("down").code == 0
+    assert up.wait().code == 0
+
+    def has_exited():
+        try:
+            return not supervisor.read_bytes()  # empty for a zombie process
+        except OSError:
+            return True
+
+    eventually(has_exited, "the supervisor to exit")
+    log = (machine.directory / "up.log").read_text()
+    assert "Traceback" not in log, log
 
 
-def test_a_database_that_was_never_finished(machine):
-    """The first command was killed while Temporal made it. The next one begins anew."""
+# ---- The database ----
+
+
+def test_unfinished_database_is_recreated(machine):
+    """The first command was killed while Temporal was creating the database."""
     machine.write_clusters_file()
     machine.directory.mkdir()
     (machine.directory / "temporal.db").touch()
@@ -164,7 +181,7 @@ def test_a_database_that_was_never_finished(machine):
 
 @pytest.fixture
 def database(machine):
-    """That of a Temporal with one workflow, which has ended."""
+    """Return the database file of a stopped dev server that has one workflow."""
     machine.write_clusters_file()
     assert machine.run("remove", "prod", "etcd-1", "--no-wait").code == 0
     assert machine.run("down").code == 0
@@ -174,64 +191,65 @@ def database(machine):
     return file
 
 
-def test_a_database_from_a_backup(machine, database):
-    """It comes alone, without the files beside it."""
-    kept = database.read_bytes()
+def test_database_restored_from_backup(machine, database):
+    """The backup does not include SQLite's auxiliary files."""
+    backup = database.read_bytes()
     for file in machine.directory.glob("temporal.db*"):
         file.unlink()
-    database.write_bytes(kept)
+    database.write_bytes(backup)
     listed = machine.run("changes", "prod", "--json")
     assert (listed.code, len(listed.json["changes"])) == (0, 1), listed
 
 
-def test_a_damaged_database_is_set_aside(machine, database):
-    """With a sentence, since open changes were in it. The same command works then."""
+def test_corrupt_database_is_quarantined(machine, database):
+    """The error says so, because it may have held open changes. The next command succeeds."""
     damaged = database.read_bytes()[:100_000]
     database.write_bytes(damaged)
-    told = machine.run("changes", "prod")
-    assert (told.code, "was damaged: database disk image is malformed" in told.stderr) == (3, True), told
+    result = machine.run("changes", "prod")
+    assert (result.code, "database disk image is malformed" in result.stderr) == (3, True), result
+    assert f"was corrupt and has been moved to {machine.directory / 'damaged'}" in result.stderr
     assert (machine.directory / "damaged" / "temporal.db").read_bytes() == damaged
     again = machine.run("changes", "prod", "--json")
     assert (again.code, again.json["changes"]) == (0, []), again
 
 
-def test_a_locked_database_stays(machine, database):
-    """As while a backup runs. The command says so, and finds the changes later."""
+def test_locked_database_is_left_intact(machine, database):
+    """A backup may hold the lock. The command reports it, and the changes are still there afterwards."""
     with closing(sqlite3.connect(database, isolation_level=None)) as backup:
         backup.execute("PRAGMA locking_mode = EXCLUSIVE")
         backup.execute("BEGIN EXCLUSIVE")
-        told = machine.run("changes", "prod")
-    assert (told.code, "database is locked" in told.stderr) == (3, True), told
+        result = machine.run("changes", "prod")
+    assert (result.code, "database is locked" in result.stderr) == (3, True), result
     again = machine.run("changes", "prod", "--json")
     assert (again.code, len(again.json["changes"])) == (0, 1), again
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root mounts a small disk")
-def test_a_full_disk(machine):
-    """Commands say so at once, and work when there is room again."""
+def test_full_disk_is_reported(machine):
+    """Commands work again once space has been freed."""
     machine.write_clusters_file()
     machine.directory.mkdir()
     subprocess.run(["mount", "-t", "tmpfs", "-o", "size=30m", "tmpfs", machine.directory], check=True)
     try:
-        filled = machine.directory / "filled"
+        filler = machine.directory / "filled"
         for _ in ("at the first start", "while it runs"):
-            with suppress(OSError), filled.open("wb", buffering=0) as file:
+            with suppress(OSError), filler.open("wb", buffering=0) as file:
                 while file.write(bytes(4096)):
                     pass
-            told = machine.run("changes", "prod")
-            assert (told.code, "No space left on device" in told.stderr) == (2, True), told
-            filled.unlink()
+            result = machine.run("changes", "prod")
+            assert (result.code, "No space left on device" in result.stderr) == (2, True), result
+            filler.unlink()
             assert machine.run("changes", "prod").code == 0
         assert machine.run("down").code == 0
     finally:
         subprocess.run(["umount", "--lazy", machine.directory], check=True)
 
 
-# ---- it can't start, or must not ----
+# ---- When the dev server cannot or must not start ----
 
 
-def test_a_home_that_two_machines_share(machine):
-    """The other one has the lock. The command names it at once, and leaves nothing that holds its pipes open."""
+def test_state_directory_locked_by_another_machine(machine):
+    """The command names that machine, and leaves no process that holds its pipes open."""
     machine.write_clusters_file()
     machine.directory.mkdir()
     with (machine.directory / "up.lock").open("w") as lock:
@@ -239,49 +257,47 @@ def test_a_home_that_two_machines_share(machine):
         lock.write("another-machine")
         lock.flush()
         command = [sys.executable, "-m", "memberflow", "changes", "prod"]
-        told = subprocess.run(command, env=machine.env, capture_output=True, text=True, timeout=20, check=False)
-    assert (told.returncode, "on the machine another-machine" in told.stderr) == (3, True), told
+        result = subprocess.run(command, env=machine.env, capture_output=True, text=True, timeout=20, check=False)
+    assert (result.returncode, "in use by memberflow on another-machine" in result.stderr) == (3, True), result
 
 
-def test_a_configured_temporal_that_is_silent(machine, tmp_path):
-    """By its variable or by a profile: exit 3, and no other one starts."""
+def test_unreachable_configured_temporal_does_not_start_dev_server(machine, tmp_path):
     profile = tmp_path / "temporal.toml"
     profile.write_text(f'[profile.default]\naddress = "127.0.0.1:{free_port()}"\n')
     for env in ({"TEMPORAL_ADDRESS": f"127.0.0.1:{free_port()}"}, {"TEMPORAL_CONFIG_FILE": str(profile)}):
-        silent = machine.run("status", "prod", **env)
-        assert (silent.code, "is out of reach" in silent.stderr) == (3, True), silent
+        unreachable = machine.run("status", "prod", **env)
+        assert (unreachable.code, "is unreachable" in unreachable.stderr) == (3, True), unreachable
     missing = machine.run("status", "prod", TEMPORAL_PROFILE="prod")
     assert (missing.code, "'prod' not found" in missing.stderr) == (2, True), missing
     assert not machine.directory.exists()
 
 
-def test_neither_temporal_nor_a_clusters_file(machine):
-    """The error names both ways."""
+def test_no_temporal_and_no_clusters_file(machine):
+    """The hint offers both remedies."""
     missing = machine.run("status", "prod", MEMBERFLOW_CLUSTERS=str(machine.state / "clusters.toml"))
     assert missing.code == 2, missing
-    assert f"there is no clusters file {machine.state / 'clusters.toml'}" in missing.stderr
-    assert "Or set TEMPORAL_ADDRESS" in missing.stderr
+    assert f"clusters file {machine.state / 'clusters.toml'} does not exist" in missing.stderr
+    assert "or set TEMPORAL_ADDRESS" in missing.stderr
     up = machine.run("up", "--detach", MEMBERFLOW_CLUSTERS=str(machine.state / "clusters.toml"))
-    assert (up.code, "Next: `memberflow setup CLUSTER` writes one" in up.stderr) == (2, True), up
+    assert (up.code, "Next: create it:\n  memberflow setup CLUSTER" in up.stderr) == (2, True), up
 
 
 @pytest.mark.parametrize(
-    ("args", "env", "says"),
+    ("args", "env", "message"),
     [
         (["status", "prod"], {}, "clusters.prod.endpoint"),
         (["up", "--detach"], {}, "clusters.prod.endpoint"),
-        (["up", "--port", "TAKEN"], {}, "port TAKEN of this machine cannot be used"),
+        (["up", "--port", "TAKEN"], {}, "cannot listen on port TAKEN"),
         (["up"], {"XDG_STATE_HOME": "/proc"}, "XDG_STATE_HOME"),
         (["up"], {"XDG_STATE_HOME": f"/tmp/{'long' * 30}"}, "XDG_STATE_HOME"),
     ],
-    ids=["wrong file", "wrong file for up", "taken port", "no folder", "long path"],
+    ids=["invalid file", "invalid file for up", "port in use", "unwritable directory", "long path"],
 )
-def test_why_it_does_not_start(machine, server, args, env, says):
-    """Exit 2, with the cause in words, and nothing left running."""
+def test_startup_failure_exits_with_2_and_leaves_no_processes(machine, server, args, env, message):
     machine.write_clusters_file("endpoint = []")
     args = [arg.replace("TAKEN", str(server.port)) for arg in args]
-    ended = machine.run(*args, "--json", **env)
-    assert (ended.code, ended.json["code"]) == (2, 2), ended
-    assert says.replace("TAKEN", str(server.port)) in ended.stderr
-    eventually(lambda: not machine.is_locked(), "the end of all processes")
+    result = machine.run(*args, "--json", **env)
+    assert (result.code, result.json["code"]) == (2, 2), result
+    assert message.replace("TAKEN", str(server.port)) in result.stderr
+    eventually(lambda: not machine.is_locked(), "all processes to exit")
     shutil.rmtree(f"/tmp/{'long' * 30}", ignore_errors=True)

@@ -1,4 +1,4 @@
-"""Users, passwords and tokens: on real members with auth, and on servers that only seem to be members."""
+"""Authentication and auth tokens, tested against real members and stub servers."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from stub_members import (
     try_check_status,
 )
 
-from memberflow.etcd import rpc as called
+from memberflow.etcd import rpc
 from memberflow.etcd.rpc import RpcClient, Token
 from memberflow.etcd.stubs import rpc_pb2
 from memberflow.local.etcd_cluster import LocalMember
@@ -32,109 +32,108 @@ INVALID_TOKEN = "etcdserver: invalid auth token"
 WRONG_PASSWORD = "etcdserver: authentication failed, invalid user ID or password"
 
 
-def test_auth_with_a_token_that_expires(guarded, tmp_path):
-    """It is renewed, and the read that found it expired is repeated; the change after it is sent once."""
+def test_expired_token_is_renewed(guarded, tmp_path):
+    """The read that finds the token expired is retried, and the following mutation succeeds."""
     with client(guarded.client_url, username="root", password_file=tmp_path / "password") as etcd:
         assert etcd.check_status().leader
-        first = etcd._rpc.token
-        # Whoever asks whether a token is still good renews it: so ask seldom.
+        old_token = etcd._rpc.token
+        # Checking a token extends its TTL, so poll less often than the TTL.
         time.sleep(3)
-        eventually(lambda: is_token_expired(guarded, first.message), "the token to expire", pause=3)
+        eventually(lambda: is_token_expired(guarded, old_token.value), "the token to expire", pause=3)
         member = etcd.check_status() and etcd.add_learner(("http://127.0.0.1:7",), 5)
         assert member.is_learner
-        assert first != etcd._rpc.token
+        assert old_token != etcd._rpc.token
 
 
-def test_a_token_lost_by_a_restart(guarded, tmp_path):
-    """The member forgot it; a new one is asked for."""
+def test_token_is_renewed_after_member_restart(guarded, tmp_path):
+    """A member forgets its simple tokens when it restarts."""
     with client(guarded.client_url, username="root", password_file=tmp_path / "password") as etcd:
         etcd.check_status()
         guarded.kill()
         guarded.start()
         guarded.wait_until_serving()
-        assert eventually(lambda: try_check_status(etcd), "a look after the restart").leader
+        assert eventually(lambda: try_check_status(etcd), "a status check after the restart").leader
 
 
 @pytest.mark.parametrize(
-    ("password", "expected", "told"),
+    ("password", "expected", "message"),
     [
         ("wrong", raises_etcd_error(Kind.AuthFailed), "authentication failed, invalid user ID or password"),
         (None, pytest.raises(InvalidConfiguration), "cannot read"),
     ],
+    ids=["wrong password", "missing file"],
 )
-def test_wrong_credentials_are_named_and_kept_secret(guarded, tmp_path, password, expected, told):
-    """The error says what to check, and never what the password was."""
-    file = tmp_path / "other"
+def test_credential_errors_do_not_reveal_password(guarded, tmp_path, password, expected, message):
+    password_file = tmp_path / "other"
     if password:
-        file.write_text(password)
+        password_file.write_text(password)
     with (
-        client(guarded.client_url, username="root", password_file=file) as etcd,
+        client(guarded.client_url, username="root", password_file=password_file) as etcd,
         expected as caught,
     ):
         etcd.check_status()
-    assert told in str(caught.value)
+    assert message in str(caught.value)
     assert "pass-of-root" not in str(caught.value)
     assert "'wrong'" not in str(caught.value)
 
 
-def test_a_password_file_from_windows(guarded, tmp_path):
-    """The mark at its beginning and its line end are no part of the password."""
+def test_password_file_may_have_bom_and_crlf(guarded, tmp_path):
     (tmp_path / "password").write_bytes(b"\xef\xbb\xbfpass-of-root\r\n")
     with client(guarded.client_url, username="root", password_file=tmp_path / "password") as etcd:
         assert etcd.check_status().leader
 
 
-def test_no_credentials_where_they_are_needed(guarded):
-    """Named by etcd's own error."""
+def test_missing_credentials_raise_user_empty(guarded):
     with client(guarded.client_url) as etcd, raises_etcd_error(Kind.UserEmpty):
         etcd.check_status()
 
 
-def test_who_may_change_members(guarded, single, tmp_path):
-    """Only a user with the role root. Asked beforehand, in the same words as a change would be refused."""
+def test_check_access_requires_root_role(guarded, single, tmp_path):
+    """It fails with the same error that a mutation would get."""
     add_guest_user(guarded)
     (tmp_path / "guest").write_text("pass-of-guest")
-    for user, file, refusal in (
+    for user, password_file, error_kind in (
         ("root", tmp_path / "password", None),
         ("guest", tmp_path / "guest", Kind.PermissionDenied),
         (None, None, Kind.UserEmpty),
     ):
-        with client(guarded.client_url, username=user, password_file=file) as etcd:
-            if refusal is None:
+        with client(guarded.client_url, username=user, password_file=password_file) as etcd:
+            if error_kind is None:
                 etcd.check_access()
                 continue
-            with raises_etcd_error(refusal):
+            with raises_etcd_error(error_kind):
                 etcd.check_access()
 
 
-def test_without_auth_everybody_may_change_members(single):
-    """The question is answered, and refuses nobody."""
+def test_check_access_succeeds_without_auth(single):
     with client(single.client_url) as etcd:
         etcd.check_access()
 
 
-def test_a_change_whose_token_is_missing_is_not_told_to_name_a_user(guarded, tmp_path):
-    """The file names one. The next look gets a token, so the change goes on."""
-    calls = RpcClient(ConnectionConfig((guarded.client_url,), username="root", password_file=tmp_path / "password"))
+def test_mutation_without_token_raises_invalid_token_if_user_is_configured(guarded, tmp_path):
+    """UserEmpty would be permanent. The next status check gets a token, so the change can continue."""
+    rpc_client = RpcClient(
+        ConnectionConfig((guarded.client_url,), username="root", password_file=tmp_path / "password")
+    )
     with raises_etcd_error(Kind.InvalidAuthToken):
-        calls.send(guarded.client_url, "MemberPromote", rpc_pb2.MemberPromoteRequest(ID=1), 2)
+        rpc_client.send(guarded.client_url, "MemberPromote", rpc_pb2.MemberPromoteRequest(ID=1), 2)
 
 
-# ---- who is told the password, and how often ----
+# ---- Where credentials are sent, and how often ----
 
 
 @pytest.fixture
 def root(tmp_path):
-    """How `root` comes in."""
+    """Return the connection settings for the root user."""
     (tmp_path / "password").write_text("pass-of-root\n")
     return {"username": "root", "password_file": tmp_path / "password"}
 
 
 @pytest.fixture
-def neighbour(guarded, root, etcd_binary, tmp_path):
-    """What answers where a learner of the guarded cluster says that it is: somebody else's etcd, with auth."""
-    told = {"Authenticate": rpc_pb2.AuthenticateResponse(token="a neighbour's")}
-    server = StubMember(lambda method, _: told.get(method, INVALID_TOKEN))
+def foreign_server(guarded, root, etcd_binary, tmp_path):
+    """Yield a stub with auth enabled that listens on the client URL advertised by a learner of `guarded`."""
+    responses = {"Authenticate": rpc_pb2.AuthenticateResponse(token="foreign")}
+    server = StubMember(lambda method, _: responses.get(method, INVALID_TOKEN))
     new = LocalMember("new", etcd_binary, tmp_path / "new", advertised=server.url)
     with client(guarded.client_url, **root) as etcd:
         etcd.check_status()
@@ -147,57 +146,57 @@ def neighbour(guarded, root, etcd_binary, tmp_path):
     server.close()
 
 
-def test_an_advertised_url_without_tls_gets_neither_password_nor_token(guarded, root, neighbour, monkeypatch):
-    """The operator learns why the member is silent. Its refusal costs the cluster no Authenticate for each look."""
+def test_advertised_url_without_tls_receives_no_credentials(guarded, root, foreign_server, monkeypatch):
+    """The status explains why the member is unresponsive, and its rejections do not cause repeated authentication."""
     before = authenticate_count(guarded)
     with client(guarded.client_url, **root) as etcd:
         for _ in range(3):
-            [reason] = etcd.check_status().silent.values()
-        monkeypatch.setattr(called, "NEW_FOR", 0)
-        monkeypatch.setattr(called, "GOOD_FOR", 0)
+            [reason] = etcd.check_status().unresponsive.values()
+        monkeypatch.setattr(rpc, "TOKEN_MIN_AGE", 0)
+        monkeypatch.setattr(rpc, "TOKEN_MAX_AGE", 0)
         etcd.check_status()
-    wanted = "the member asks for a token, which goes to endpoints of the file and to TLS by the cluster's CA alone"
-    assert reason == f"{neighbour.url}: {wanted}"
+    expected = "the member requires an auth token, which is sent only to configured endpoints or over verified TLS"
+    assert reason == f"{foreign_server.url}: {expected}"
     assert authenticate_count(guarded) == before + 1
-    assert neighbour.count("Status") >= 4
-    assert {token for _, token in neighbour.requests} == {""}
-    assert neighbour.count("Authenticate") == 0
+    assert foreign_server.count("Status") >= 4
+    assert {token for _, token in foreign_server.requests} == {""}
+    assert foreign_server.count("Authenticate") == 0
 
 
-def test_a_change_is_not_sent_with_a_token_to_an_advertised_url_without_tls(root):
-    """The leader is not among the configured endpoints: the call would say the token to whatever listens there."""
+def test_mutation_is_not_sent_with_token_to_advertised_url_without_tls(root):
+    """The leader is not a configured endpoint, so the token would go to whatever listens at its URL."""
     leader = stub_with_anonymous_reads(rpc_pb2.AuthenticateResponse(token="good"))
-    calls = RpcClient(ConnectionConfig(("http://127.0.0.1:1",), **root))
-    calls.token = Token("good", time.monotonic())
+    rpc_client = RpcClient(ConnectionConfig(("http://127.0.0.1:1",), **root))
+    rpc_client.token = Token("good", time.monotonic())
     with raises_etcd_error(Kind.Untrusted):
-        calls.send(leader.url, "MemberPromote", rpc_pb2.MemberPromoteRequest(ID=1), 2)
+        rpc_client.send(leader.url, "MemberPromote", rpc_pb2.MemberPromoteRequest(ID=1), 2)
     assert leader.requests == []
     leader.close()
 
 
-def test_remembered_urls_get_the_password_only_with_tls(root):
-    """A change carries them, and a forged request could name any."""
-    calls = RpcClient(ConnectionConfig(("http://127.0.0.1:1",), **root))
+def test_recorded_url_without_tls_receives_no_password(root):
+    """Recorded URLs are part of an activity's input, which can be forged."""
+    rpc_client = RpcClient(ConnectionConfig(("http://127.0.0.1:1",), **root))
     server = stub_with_anonymous_reads(rpc_pb2.AuthenticateResponse(token="good"))
     with raises_etcd_error(Kind.Unreachable):
-        calls.authenticate(["http://127.0.0.1:1", server.url])
+        rpc_client.authenticate(["http://127.0.0.1:1", server.url])
     assert server.count("Authenticate") == 0
     assert server.requests == []
     server.close()
 
 
 @pytest.mark.parametrize("ca", [None, Path("/etc/etcd/ca.crt")])
-def test_https_alone_proves_no_cluster(root, ca):
-    """Everyone can get a certificate of the system's CAs: without a CA of its own, a cluster's secrets went there."""
-    endpoint, stranger = "http://127.0.0.1:1", "https://stranger.example:2379"
-    calls = RpcClient(ConnectionConfig((endpoint,), ca=ca, **root))
-    calls.token = Token("good", time.monotonic())
-    assert bool(calls._token_for(stranger)) is (ca is not None)
-    assert calls._token_for(endpoint) == [("token", "good")]
+def test_https_without_cluster_ca_receives_no_token(root, ca):
+    """Anyone can obtain a certificate from the system's CAs, so only the cluster's own CA establishes trust."""
+    endpoint, untrusted_url = "http://127.0.0.1:1", "https://untrusted.example:2379"
+    rpc_client = RpcClient(ConnectionConfig((endpoint,), ca=ca, **root))
+    rpc_client.token = Token("good", time.monotonic())
+    assert bool(rpc_client._token_metadata(untrusted_url)) is (ca is not None)
+    assert rpc_client._token_metadata(endpoint) == [("token", "good")]
 
 
-def test_a_change_never_authenticates(guarded, root, monkeypatch):
-    """What was checked before it would be old by then: a token is asked for before the checks."""
+def test_mutation_never_authenticates(guarded, root, monkeypatch):
+    """Authenticating would delay the request and make its status check stale, so the token is obtained beforehand."""
     urls = (f"http://127.0.0.1:{port}" for port in (7, 9))
     with client(guarded.client_url, **root) as etcd:
         etcd.check_status()
@@ -210,15 +209,14 @@ def test_a_change_never_authenticates(guarded, root, monkeypatch):
         etcd.authenticate()
         assert authenticate_count(guarded) == before + 1
         assert etcd.add_learner((next(urls),), 5).is_learner
-        monkeypatch.setattr(called, "GOOD_FOR", 0)
+        monkeypatch.setattr(rpc, "TOKEN_MAX_AGE", 0)
         etcd.authenticate()
         assert authenticate_count(guarded) == before + 2
         etcd.authenticate(avoid=[guarded.client_url])
         assert authenticate_count(guarded) == before + 2
 
 
-def test_a_token_that_a_change_finds_refused_is_asked_for_anew(guarded, root):
-    """By the look before the next one."""
+def test_token_rejected_by_mutation_is_renewed_by_next_status_check(guarded, root):
     with client(guarded.client_url, **root) as etcd:
         etcd.check_status()
         etcd._rpc.token = Token("forgotten", time.monotonic())
@@ -229,21 +227,21 @@ def test_a_token_that_a_change_finds_refused_is_asked_for_anew(guarded, root):
             etcd.promote("abc", 5)
 
 
-def test_a_user_where_auth_is_off(single, root):
-    """Nothing to say: no token is needed, which is asked once. From when auth is on, one is."""
+def test_username_is_harmless_while_auth_is_disabled(single, root):
+    """The client tries to authenticate only once, and again as soon as auth is enabled."""
     with client(single.client_url, **root) as etcd:
         for _ in range(3):
             assert etcd.check_status().leader
         etcd.authenticate()
         assert authenticate_count(single) == 1
         enable_auth(single)
-        assert eventually(lambda: try_check_status(etcd), "a look with a token").leader
+        assert eventually(lambda: try_check_status(etcd), "a status check with a token").leader
         with raises_etcd_error(Kind.MemberNotFound):
             etcd.promote("abc", 5)
 
 
-def test_reads_that_pass_without_a_token_hide_no_wrong_password(root):
-    """The preflight says it: no change could ever work."""
+def test_wrong_password_is_reported_despite_anonymous_reads(root):
+    """No mutation could succeed, so the preflight must fail."""
     server = stub_with_anonymous_reads(WRONG_PASSWORD)
     with client(server.url, **root) as etcd:
         with raises_etcd_error(Kind.AuthFailed):
@@ -253,8 +251,8 @@ def test_reads_that_pass_without_a_token_hide_no_wrong_password(root):
     server.close()
 
 
-def test_reads_that_pass_without_a_token_get_one(root):
-    """Once; and an Authenticate that fails for the moment spoils no read."""
+def test_client_authenticates_once_despite_anonymous_reads(root):
+    """A transient Authenticate failure does not fail the read."""
     server = stub_with_anonymous_reads(rpc_pb2.AuthenticateResponse(token="good"))
     with client(server.url, **root) as etcd:
         for _ in range(3):
@@ -268,10 +266,10 @@ def test_reads_that_pass_without_a_token_get_one(root):
     server.close()
 
 
-def test_a_read_renews_once(root):
-    """However often the new token is refused too."""
-    told = {"Authenticate": rpc_pb2.AuthenticateResponse(token="good for nothing")}
-    server = StubMember(lambda method, _: told.get(method, INVALID_TOKEN))
+def test_read_renews_token_at_most_once(root):
+    """The new token is rejected too, which must not cause a loop."""
+    responses = {"Authenticate": rpc_pb2.AuthenticateResponse(token="always rejected")}
+    server = StubMember(lambda method, _: responses.get(method, INVALID_TOKEN))
     with client(server.url, **root) as etcd, pytest.raises(ClusterUnreachable, match="invalid auth token"):
         etcd.check_status()
     assert (server.count("Authenticate"), server.count("Status")) == (1, 4)

@@ -1,67 +1,69 @@
-"""The membership client on real members: TLS, auth, dead endpoints, identities, etcd3's own calls."""
+"""The etcd client against real members: endpoints, discovery of members, mutations, quorum loss and TLS."""
 
 from __future__ import annotations
 
 import importlib
+import re
 import socket
 import threading
 import time
 
 import pytest
-from stub_members import StubMember, client
+from stub_members import StubMember, client, try_check_status
 
 from memberflow.etcd.connection import etcd3
 from memberflow.etcd.stubs import rpc_pb2
 from memberflow.local import loopback
+from memberflow.local.etcd_cluster import bootstrap, kill_all
 from memberflow.local.processes import free_port
 from memberflow.membership.errors import ClusterUnreachable, InvalidConfiguration, WrongCluster
 from memberflow.membership.etcd_errors import Kind
 from support.checks.etcd_errors import raises_etcd_error
 from support.harness.core import eventually
+from support.harness.member import Member
 from support.harness.relay import Fault
 
 
-# etcd3's watch thread ends by an error when its channel is closed: within the test, where that is expected.
+# etcd3's watch thread raises when its channel is closed. The test waits for that, so the warning is attributed to it.
 @pytest.mark.filterwarnings("ignore::pytest.PytestUnhandledThreadExceptionWarning")
-def test_etcd3s_own_client_works_with_todays_protobuf(single):
-    """put, get, watch, lease, status, members: on our stubs, with C++ or upb protobuf."""
-    own = etcd3.client("127.0.0.1", single.client_port, timeout=5)
-    own.put("greeting", "hello")
-    assert own.get("greeting")[0] == b"hello"
-    assert [value for value, _ in own.get_prefix("greet")] == [b"hello"]
-    events, cancel = own.watch("greeting")
-    own.put("greeting", "again")
+def test_etcd3_client_works_with_regenerated_stubs(single):
+    """Its put, get, watch, lease, status and member APIs all work with a current protobuf runtime."""
+    raw_client = etcd3.client("127.0.0.1", single.client_port, timeout=5)
+    raw_client.put("greeting", "hello")
+    assert raw_client.get("greeting")[0] == b"hello"
+    assert [value for value, _ in raw_client.get_prefix("greet")] == [b"hello"]
+    events, cancel = raw_client.watch("greeting")
+    raw_client.put("greeting", "again")
     assert next(events).value == b"again"
     cancel()
-    lease = own.lease(30)
-    own.put("leased", "x", lease=lease)
+    lease = raw_client.lease(30)
+    raw_client.put("leased", "x", lease=lease)
     assert 0 < lease.remaining_ttl <= 30
     lease.revoke()
-    assert own.get("leased")[0] is None
-    assert own.status().version.startswith("3.")
-    assert [single.name] == [m.name for m in own.members]
-    swapped = own.replace("greeting", "again", "once more")
+    assert raw_client.get("leased")[0] is None
+    assert raw_client.status().version.startswith("3.")
+    assert [single.name] == [m.name for m in raw_client.members]
+    swapped = raw_client.replace("greeting", "again", "once more")
     assert swapped
-    own.close()
+    raw_client.close()
     eventually(lambda: not any("etcd3_watch" in thread.name for thread in threading.enumerate()), "the watch to end")
 
 
-def test_dead_endpoints_cost_nothing(harness):
-    """One that refuses, one that never answers, one that drops every packet: the look is as good as without."""
+def test_dead_endpoints_do_not_affect_status_check(harness):
+    """One endpoint refuses connections, and another accepts them but never responds."""
     cluster = harness.cluster()
-    mute = socket.create_server(("127.0.0.1", 0))
+    hanging_server = socket.create_server(("127.0.0.1", 0))
     refusing = f"http://127.0.0.1:{free_port()}"
-    silent = f"http://127.0.0.1:{mute.getsockname()[1]}"
-    with client(refusing, silent, *cluster.endpoints()) as etcd:
-        started = time.monotonic()
+    hanging = f"http://127.0.0.1:{hanging_server.getsockname()[1]}"
+    with client(refusing, hanging, *cluster.endpoints()) as etcd:
+        started_at = time.monotonic()
         status = etcd.check_status()
         assert len(status.readers) == 3
-        assert time.monotonic() - started < 2 * 2.0 + 1, "more than one deadline was waited for"
-    mute.close()
+        assert time.monotonic() - started_at < 2 * 2.0 + 1, "the endpoints did not share a deadline"
+    hanging_server.close()
 
 
-def test_one_endpoint_is_enough(harness):
-    """The rest is discovered, asked, and compared."""
+def test_members_are_discovered_from_one_endpoint(harness):
     cluster = harness.cluster()
     with client(cluster.endpoints()[0]) as etcd:
         status = etcd.check_status()
@@ -69,8 +71,8 @@ def test_one_endpoint_is_enough(harness):
         assert status.leader
 
 
-def test_connections_are_kept(harness):
-    """One per endpoint, however many looks. Only the leader's page has one of its own each time."""
+def test_connections_are_reused(harness):
+    """There is one per endpoint. Only the request for the leader's `/debug/vars` opens a new one each time."""
     cluster = harness.cluster()
     with client(*cluster.endpoints()) as etcd:
         for _ in range(10):
@@ -81,8 +83,8 @@ def test_connections_are_kept(harness):
     assert opened == {name: 11 if name == leader else 1 for name in opened}
 
 
-def test_changes_go_to_the_leader_once(harness):
-    """Whoever it is, with `hasleader`, without a retry."""
+def test_mutation_is_sent_once_to_leader(harness):
+    """It carries the `hasleader` metadata, and is not retried."""
     cluster = harness.cluster()
     new = cluster.new_member()
     with client(*cluster.endpoints()) as etcd:
@@ -96,47 +98,46 @@ def test_changes_go_to_the_leader_once(harness):
         assert ("hasleader", "true") in cluster.relays[cluster.leader().name].sent("MemberAdd")[0].metadata
 
 
-def test_without_a_look_no_change_is_sent(harness):
-    """Nobody knows the leader yet."""
+def test_mutation_requires_prior_status_check(harness):
+    """The leader is not known before the first status check."""
     with client(*harness.cluster().endpoints()) as etcd, raises_etcd_error(Kind.NoLeader):
         etcd.promote("abc", 1)
 
 
-def test_learners_are_never_asked_for_the_list(harness):
-    """They would refuse, and a retry would find nobody else."""
+def test_member_list_is_never_requested_from_learner(harness):
+    """etcd does not support that RPC on learners."""
     cluster = harness.cluster()
     new = cluster.new_member()
     join = cluster.join(new, "--hold-before", "promote")
     join.start_member()
     eventually(lambda: harness.held(cluster.workflow_id(new)), "the join to be held")
     with client(*cluster.endpoints(), new.advertised) as etcd:
-        # After a snapshot, etcd keeps a new member's client port silent for seconds.
-        eventually(lambda: len(etcd.check_status().statuses) == 4, "the learner's own word")
+        # After a snapshot, etcd takes several seconds to serve the new member's client port.
+        eventually(lambda: len(etcd.check_status().statuses) == 4, "the learner to report its status")
         for _ in range(3):
             assert len(etcd.check_status().statuses) == 4
         etcd.members()
     assert not cluster.relays[new.name].sent("MemberList")
 
 
-def test_a_list_is_not_read_through_a_member_to_avoid(harness):
-    """A member that is being removed is not asked for anything."""
+def test_member_list_is_not_requested_from_avoided_member(harness):
+    """A member that is being removed must receive no requests."""
     cluster = harness.cluster()
 
-    def asked() -> dict[str, int]:
+    def list_counts() -> dict[str, int]:
         return {name: len(relay.sent("MemberList")) for name, relay in cluster.relays.items()}
 
     with client(*cluster.endpoints()) as etcd:
-        status, before = etcd.check_status(), asked()
+        status, before = etcd.check_status(), list_counts()
         etcd.members()
-        [first] = [m for m in status.members if asked()[m.name] > before[m.name]]
-        before = asked()
+        [first] = [m for m in status.members if list_counts()[m.name] > before[m.name]]
+        before = list_counts()
         etcd.members(avoid=(first.id,))
-    assert asked()[first.name] == before[first.name]
-    assert sum(asked().values()) == sum(before.values()) + 1
+    assert list_counts()[first.name] == before[first.name]
+    assert sum(list_counts().values()) == sum(before.values()) + 1
 
 
-def test_an_endpoint_of_another_cluster_is_an_error(harness, single):
-    """By its name, and with both IDs."""
+def test_endpoint_of_another_cluster_raises_wrong_cluster(harness, single):
     cluster = harness.cluster()
     with (
         client(*cluster.endpoints(), single.client_url) as etcd,
@@ -145,17 +146,17 @@ def test_an_endpoint_of_another_cluster_is_an_error(harness, single):
         etcd.check_status()
 
 
-def test_a_member_that_advertises_another_clusters_address_is_silent(harness, single):
-    """Whose member answers there is no evidence of this cluster: not of its leader, its term or its list."""
+def test_member_advertising_another_clusters_url_is_unresponsive(harness, single):
+    """The other cluster's response must not affect the leader, the term or the member list."""
     cluster = harness.cluster()
     join = cluster.join(cluster.new_member(advertised=single.client_url), "--hold-before", "promote")
     join.start_member()
     learner = cluster.id_of(join.new)
     with client(*cluster.endpoints()) as etcd:
         etcd.check_status()
-        why = "answers for cluster"  # a look in which its URL is new may not ask there any more
+        reason = "belongs to cluster"  # the first status check that discovers the URL may not query it
         status = eventually(
-            lambda: s if why in (s := etcd.check_status()).silent.get(learner, "") else None, "its answer"
+            lambda: s if reason in (s := etcd.check_status()).unresponsive.get(learner, "") else None, "the mismatch"
         )
         assert learner not in status.statuses
         assert (cluster.id_of(cluster.leader()), ()) == (status.leader, status.list_conflicts)
@@ -164,27 +165,58 @@ def test_a_member_that_advertises_another_clusters_address_is_silent(harness, si
     assert join.wait().code == 1
 
 
-def test_unreachable_clusters_say_why():
-    """Every endpoint with its own reason."""
-    one, other = (f"http://127.0.0.1:{free_port()}" for _ in range(2))
-    with client(one, other) as etcd, pytest.raises(ClusterUnreachable) as caught:
+def test_unreachable_error_names_every_endpoint():
+    first, second = (f"http://127.0.0.1:{free_port()}" for _ in range(2))
+    with client(first, second) as etcd, pytest.raises(ClusterUnreachable) as caught:
         etcd.check_status()
-    assert one in str(caught.value)
-    assert other in str(caught.value)
+    assert first in str(caught.value)
+    assert second in str(caught.value)
     assert "round trip" not in caught.value.hint
 
 
-def test_a_worker_may_be_too_far_away():
-    """That is said only where an answer did not come in time."""
-    mute = socket.create_server(("127.0.0.1", 0))
-    with client(f"http://127.0.0.1:{mute.getsockname()[1]}") as etcd, pytest.raises(ClusterUnreachable) as caught:
+def test_latency_hint_given_when_every_endpoint_times_out():
+    hanging_server = socket.create_server(("127.0.0.1", 0))
+    with (
+        client(f"http://127.0.0.1:{hanging_server.getsockname()[1]}") as etcd,
+        pytest.raises(ClusterUnreachable) as caught,
+    ):
         etcd.check_status()
     assert "round trip" in caught.value.hint
-    mute.close()
+    hanging_server.close()
 
 
-def test_a_leader_that_is_not_agreed_on_is_none(harness):
-    """The members of the highest term decide; a frozen leader is silent, and a new one is found."""
+def test_no_latency_hint_when_one_endpoint_hangs_and_another_refuses():
+    """Latency does not explain a refused connection."""
+    with socket.create_server(("127.0.0.1", 0)) as hanging_server:
+        hanging, refusing = (f"http://127.0.0.1:{port}" for port in (hanging_server.getsockname()[1], free_port()))
+        with client(hanging, refusing) as etcd, pytest.raises(ClusterUnreachable) as caught:
+            etcd.check_status()
+    assert f"{refusing}: connection refused" in str(caught.value)
+    assert re.search(f"{hanging}: [^;]*timed out", str(caught.value))
+    assert "round trip" not in caught.value.hint
+
+
+@pytest.mark.parametrize("failure", ["kill", "freeze"])
+def test_no_latency_hint_when_quorum_is_lost(etcd_binary, tmp_path, failure):
+    """The survivor responds promptly, so its linearizable read times out only because it has no quorum."""
+    members = [Member(f"etcd-{n}", etcd_binary, tmp_path / f"etcd-{n}") for n in (1, 2, 3)]
+    bootstrap(members, "quorum-loss")
+    try:
+        with client(*(member.client_url for member in members)) as etcd:
+            eventually(lambda: try_check_status(etcd), "the cluster to serve")
+            for member in members[1:]:
+                getattr(member, failure)()
+            for _ in ("before the survivor notices", "after it has lost its leader"):
+                with pytest.raises(ClusterUnreachable, match="1/3 voters responding") as caught:
+                    etcd.check_status()
+                assert "round trip" not in f"{caught.value} {caught.value.hint}"
+                assert "restart them" in caught.value.hint
+    finally:
+        kill_all(members)
+
+
+def test_new_leader_is_found_after_old_leader_freezes(harness):
+    """The members with the highest term determine the leader."""
     cluster = harness.cluster(fresh=True)
     old = cluster.leader()
     old_id = cluster.id_of(old)
@@ -204,19 +236,19 @@ def test_a_leader_that_is_not_agreed_on_is_none(harness):
         old.thaw()
 
 
-def test_a_look_that_meets_an_election_reads_again():
-    """etcd answers `leader changed` to a read that began before the election. A new one succeeds at once."""
+def test_status_check_retries_after_leader_change():
+    """etcd fails a read that spans an election with `leader changed`. A new read succeeds immediately."""
     header = rpc_pb2.ResponseHeader(cluster_id=1, member_id=2)
-    row = rpc_pb2.Member(ID=2, name="a")
-    lists = iter(["etcdserver: leader changed", rpc_pb2.MemberListResponse(header=header, members=[row])])
+    member = rpc_pb2.Member(ID=2, name="a")
+    lists = iter(["etcdserver: leader changed", rpc_pb2.MemberListResponse(header=header, members=[member])])
     leaders = iter([0, 2])
 
-    def answer(method, _):
+    def respond(method, _):
         if method == "MemberList":
             return next(lists)
         return rpc_pb2.StatusResponse(header=header, version="3.6.0", leader=next(leaders), raftTerm=2)
 
-    server = StubMember(answer)
+    server = StubMember(respond)
     with client(server.url) as etcd:
         assert etcd.check_status().leader == "2"
     server.close()
@@ -225,23 +257,23 @@ def test_a_look_that_meets_an_election_reads_again():
 # ---- TLS ----
 
 
-def test_tls_with_a_client_certificate(tls):
-    """gRPC and `/debug/vars` alike."""
+def test_mutual_tls(tls):
+    """The client certificate is used for both gRPC and `/debug/vars`."""
     member, _, access = tls
     with client(member.client_url, **access) as etcd:
         status = etcd.check_status()
     assert 1 == len(status.statuses) == len(status.progress)
 
 
-@pytest.mark.parametrize("wrong", ["no certificate", "another CA", "plain text"])
-def test_wrong_tls_is_unreachable(tls, wrong):
-    """Never a hang, and nothing secret in the text."""
-    member, folder, access = tls
+@pytest.mark.parametrize("mistake", ["no certificate", "another CA", "plain text"])
+def test_tls_misconfiguration_raises_unreachable(tls, mistake):
+    """The request does not hang, and the error reveals no key material."""
+    member, directory, access = tls
     url = member.client_url
-    if wrong == "no certificate":
+    if mistake == "no certificate":
         access = {"ca": access["ca"]}
-    elif wrong == "another CA":
-        access = {**access, "ca": folder / "other-ca.crt"}
+    elif mistake == "another CA":
+        access = {**access, "ca": directory / "other-ca.crt"}
     else:
         access, url = {}, url.replace("https", "http")
     with client(url, **access) as etcd, pytest.raises(ClusterUnreachable) as caught:
@@ -250,32 +282,33 @@ def test_wrong_tls_is_unreachable(tls, wrong):
 
 
 @pytest.mark.parametrize(
-    ("key", "holds", "told"),
-    [("ca", "no PEM", "ca .*/own"), ("key", "client's of another", "key .*/own: key values mismatch")],
+    ("key", "pattern"),
+    [("ca", "ca .*/invalid"), ("key", "key .*/invalid: key values mismatch")],
+    ids=["CA not in PEM format", "mismatched key"],
 )
-def test_files_that_openssl_cannot_use(tls, tmp_path, key, holds, told):
-    """Named with what OpenSSL said of it, as something to configure: not as whatever may come of a call."""
-    member, folder, access = tls
-    content = (folder / "server.key").read_text() if key == "key" else holds
-    (tmp_path / "own").write_text(content)
+def test_unusable_tls_files_raise_invalid_configuration(tls, tmp_path, key, pattern):
+    """The error names the file and includes OpenSSL's reason."""
+    member, directory, access = tls
+    content = (directory / "server.key").read_text() if key == "key" else "not PEM"
+    (tmp_path / "invalid").write_text(content)
     with (
-        client(member.client_url, **{**access, key: tmp_path / "own"}) as etcd,
-        pytest.raises(InvalidConfiguration, match=told) as caught,
+        client(member.client_url, **{**access, key: tmp_path / "invalid"}) as etcd,
+        pytest.raises(InvalidConfiguration, match=pattern) as caught,
     ):
         etcd.check_status()
     assert "PRIVATE KEY" not in str(caught.value)
 
 
-# ---- ways ----
+# ---- Proxies ----
 
 
-def test_a_proxy_of_the_environment_is_not_asked(single, monkeypatch):
-    """Members are reached directly, by clients and by what starts them."""
+def test_proxy_environment_variables_are_ignored(single, monkeypatch):
+    """Both the client and the local deployment connect to members directly."""
     for name in ("http_proxy", "https_proxy", "grpc_proxy", "all_proxy", "HTTP_PROXY", "HTTPS_PROXY"):
         monkeypatch.setenv(name, f"http://127.0.0.1:{free_port()}")
     for name in ("no_proxy", "NO_PROXY", "no_grpc_proxy"):
         monkeypatch.delenv(name, raising=False)
-    importlib.reload(loopback)  # openers read the environment when they are made
+    importlib.reload(loopback)  # openers read the environment when they are created
     with client(single.client_url) as etcd:
         assert etcd.check_status().leader
     assert single.is_serving()

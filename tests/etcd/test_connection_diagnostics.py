@@ -1,4 +1,4 @@
-"""Each broken connection is told by its own cause, in one sentence: never by OpenSSL's or gRPC's numbers."""
+"""Connection failures are reported by their root cause, without OpenSSL's or gRPC's internal details."""
 
 from __future__ import annotations
 
@@ -19,74 +19,81 @@ from stub_members import client
 from memberflow.etcd.rpc import RpcClient
 from memberflow.etcd.stubs import rpc_pb2
 from memberflow.local.processes import free_port
+from memberflow.membership.codes import Code
 from memberflow.membership.errors import MemberflowError
 from memberflow.membership.etcd import ConnectionConfig
 from memberflow.membership.etcd_errors import Kind
+from memberflow.membership.reason import Reason
 from support.checks.etcd_errors import raises_etcd_error
 from support.harness.command import eventually
 
 NOW = datetime.now(UTC)
-DUMPS = ("TSI", "SSL_ERROR", "ipv4:", "%5B", "_ssl.c", "last error")
+INTERNAL_DETAILS = ("TSI", "SSL_ERROR", "ipv4:", "%5B", "_ssl.c", "last error")
 
 
-def told(*urls, **access):
-    """What a look at these endpoints fails with."""
+def status_check_error(*urls, **access):
+    """Return the message with which a status check of these endpoints fails."""
     with client(*urls, **access) as etcd, pytest.raises(MemberflowError) as caught:
         etcd.check_status()
-    text = str(caught.value)
-    assert [word for word in DUMPS if word in text] == []
-    return text
+    message = str(caught.value)
+    assert [word for word in INTERNAL_DETAILS if word in message] == []
+    return message
 
 
-def issued(folder, authority, **more):
-    """A client certificate with its key, as the clusters file would name them."""
-    made = authority.issue_cert("127.0.0.1", common_name="client", **more)
-    made.cert_chain_pems[0].write_to_path(folder / "own.crt")
-    made.private_key_pem.write_to_path(folder / "own.key")
-    return {"cert": folder / "own.crt", "key": folder / "own.key"}
+def issue_client_certificate(directory, authority, **options):
+    """Issue a client certificate, and return its `cert` and `key` settings."""
+    certificate = authority.issue_cert("127.0.0.1", common_name="client", **options)
+    certificate.cert_chain_pems[0].write_to_path(directory / "issued.crt")
+    certificate.private_key_pem.write_to_path(directory / "issued.key")
+    return {"cert": directory / "issued.crt", "key": directory / "issued.key"}
 
 
-def test_a_missing_client_certificate(tls):
-    """The member wants one, and the clusters file names none."""
+def test_missing_client_certificate(tls):
     member, _, access = tls
-    wanted = "it wants a client certificate: set cert and key of this cluster in the clusters file"
-    assert told(member.client_url, ca=access["ca"]) == f"{member.client_url}: {wanted}"
+    expected = "the server requires a client certificate; set cert and key for this cluster in the clusters file"
+    assert status_check_error(member.client_url, ca=access["ca"]) == f"{member.client_url}: {expected}"
 
 
-def test_a_foreign_client_certificate(tls, tmp_path):
-    """Its issuer is named."""
+def test_client_certificate_from_another_ca(tls, tmp_path):
+    """The error names the issuer."""
     member, _, access = tls
-    files = issued(tmp_path, trustme.CA(organization_name="stranger"))
-    text = told(member.client_url, ca=access["ca"], **files)
-    assert "it refuses the client certificate: " in text
-    assert "was issued by O=stranger" in text
+    files = issue_client_certificate(tmp_path, trustme.CA(organization_name="untrusted"))
+    message = status_check_error(member.client_url, ca=access["ca"], **files)
+    assert "the server rejected the client certificate (" in message
+    assert "was issued by O=untrusted" in message
 
 
-def test_an_expired_client_certificate(tls, tmp_path):
-    """With its end."""
-    member, folder, access = tls
-    authority = trustme.CA.from_pem((folder / "ca.crt").read_bytes(), (folder / "ca.key").read_bytes())
-    files = issued(tmp_path, authority, not_before=NOW - timedelta(days=9), not_after=NOW - timedelta(days=2))
-    text = told(member.client_url, ca=access["ca"], **files)
-    assert "it refuses the client certificate: " in text
-    assert f"expired on {NOW - timedelta(days=2):%Y-%m-%d}" in text
+def test_expired_client_certificate(tls, tmp_path):
+    """The error gives the expiry date."""
+    member, directory, access = tls
+    authority = trustme.CA.from_pem((directory / "ca.crt").read_bytes(), (directory / "ca.key").read_bytes())
+    files = issue_client_certificate(
+        tmp_path, authority, not_before=NOW - timedelta(days=9), not_after=NOW - timedelta(days=2)
+    )
+    message = status_check_error(member.client_url, ca=access["ca"], **files)
+    assert "the server rejected the client certificate (" in message
+    assert f"expired on {NOW - timedelta(days=2):%Y-%m-%d}" in message
 
 
-def test_a_members_certificate_that_expires_soon(tls):
-    """Etcd reads its files at each handshake. Expired, it is told as well, though no client trusts it any more."""
-    member, folder, access = tls
-    authority = trustme.CA.from_pem((folder / "ca.crt").read_bytes(), (folder / "ca.key").read_bytes())
-    files = {path: path.read_bytes() for path in (folder / "server.crt", folder / "server.key")}
+def test_expiring_server_certificate_produces_warning(tls):
+    """
+    etcd reloads its certificate for every handshake.
+
+    An expired one is reported too, although it fails verification.
+    """
+    member, directory, access = tls
+    authority = trustme.CA.from_pem((directory / "ca.crt").read_bytes(), (directory / "ca.key").read_bytes())
+    files = {path: path.read_bytes() for path in (directory / "server.crt", directory / "server.key")}
     with client(member.client_url, **access) as etcd:
         label = etcd.check_status().members[0].label
         assert etcd.expiring_certificates() == ()
-        for days, told in ((9, "expires"), (-1, "has expired")):
-            end = NOW + timedelta(days=days)
-            made = authority.issue_cert("127.0.0.1", not_before=NOW - timedelta(days=99), not_after=end)
-            made.cert_chain_pems[0].write_to_path(folder / "server.crt")
-            made.private_key_pem.write_to_path(folder / "server.key")
-            expected = f"the certificate of {label} at {member.client_url} {told} on {end:%Y-%m-%d}"
-            assert etcd.expiring_certificates() == (expected,)
+        for days, verb in ((9, "expires"), (-1, "expired")):
+            not_after = NOW + timedelta(days=days)
+            certificate = authority.issue_cert("127.0.0.1", not_before=NOW - timedelta(days=99), not_after=not_after)
+            certificate.cert_chain_pems[0].write_to_path(directory / "server.crt")
+            certificate.private_key_pem.write_to_path(directory / "server.key")
+            expected = f"the certificate of {label} at {member.client_url} {verb} on {not_after:%Y-%m-%d}"
+            assert etcd.expiring_certificates() == (Reason(expected, code=Code.CERTIFICATE_EXPIRING),)
         for path, content in files.items():
             path.write_bytes(content)
 
@@ -95,59 +102,58 @@ def test_a_members_certificate_that_expires_soon(tls):
     ("key", "kind"),
     [(ed25519.Ed25519PrivateKey.generate(), "Ed25519"), (ec.generate_private_key(ec.SECP521R1()), "secp521r1")],
 )
-def test_a_key_that_grpc_does_not_take(tls, key, kind):
-    """Etcd and all other clients take it, so nobody would look there."""
-    member, folder, access = tls
-    files = {path: path.read_bytes() for path in (folder / "server.crt", folder / "server.key")}
-    signer = load_pem_private_key((folder / "ca.key").read_bytes(), None)
-    like = x509.load_pem_x509_certificate(files[folder / "server.crt"])
-    until = like.not_valid_after_utc
-    made = x509.CertificateBuilder(like.issuer, like.subject, key.public_key(), 7, like.not_valid_before_utc, until)
-    for extension in like.extensions:
-        made = made.add_extension(extension.value, extension.critical)
-    (folder / "server.crt").write_bytes(made.sign(signer, SHA256()).public_bytes(Encoding.PEM))
-    (folder / "server.key").write_bytes(key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()))
-    text = told(member.client_url, **access)
+def test_key_type_unsupported_by_grpc(tls, key, kind):
+    """etcd and its other clients accept these keys, so an operator would not suspect them."""
+    member, directory, access = tls
+    files = {path: path.read_bytes() for path in (directory / "server.crt", directory / "server.key")}
+    signer = load_pem_private_key((directory / "ca.key").read_bytes(), None)
+    original = x509.load_pem_x509_certificate(files[directory / "server.crt"])
+    not_after = original.not_valid_after_utc
+    builder = x509.CertificateBuilder(
+        original.issuer, original.subject, key.public_key(), 7, original.not_valid_before_utc, not_after
+    )
+    for extension in original.extensions:
+        builder = builder.add_extension(extension.value, extension.critical)
+    (directory / "server.crt").write_bytes(builder.sign(signer, SHA256()).public_bytes(Encoding.PEM))
+    (directory / "server.key").write_bytes(key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()))
+    message = status_check_error(member.client_url, **access)
     for path, content in files.items():
         path.write_bytes(content)
-    assert f"its certificate has a key of the kind {kind}, which gRPC does not take: use RSA, P-256 or P-384" in text
+    assert f"gRPC does not support the server certificate's key type {kind}; use RSA, P-256 or P-384" in message
 
 
-def test_the_wrong_ca(tls):
-    """Who issued the member's certificate, and which file does not have it."""
-    member, folder, access = tls
-    text = told(member.client_url, **{**access, "ca": folder / "other-ca.crt"})
-    assert f"{member.client_url}: its certificate was issued by " in text
-    assert text.endswith(f"and not by the CA in {folder / 'other-ca.crt'}")
+def test_wrong_ca(tls):
+    """The error names the issuer and the CA file."""
+    member, directory, access = tls
+    message = status_check_error(member.client_url, **{**access, "ca": directory / "other-ca.crt"})
+    assert f"{member.client_url}: the server certificate was issued by " in message
+    assert message.endswith(f", not by the CA in {directory / 'other-ca.crt'}")
 
 
-def test_http_to_a_tls_port(tls):
-    """The scheme in the clusters file is wrong."""
+def test_http_to_tls_port(tls):
     member, _, _ = tls
     url = member.client_url.replace("https", "http")
-    assert told(url) == f"{url}: it speaks TLS: write https:// for it"
+    assert status_check_error(url) == f"{url}: the endpoint expects TLS; use https://"
 
 
-def test_https_to_a_plain_port(single, tls):
-    """The other way round."""
+def test_https_to_plaintext_port(single, tls):
     url = single.client_url.replace("http", "https")
-    assert told(url, **tls[2]) == f"{url}: it speaks no TLS: write http:// for it"
+    assert status_check_error(url, **tls[2]) == f"{url}: the endpoint does not use TLS; use http://"
 
 
-def test_a_peer_url(single):
-    """It answers in HTTP, but it is not a client URL."""
-    assert told(single.peer_url) == (
-        f"{single.peer_url}: it is a peer URL: name the client URL of the member, by default at port 2379"
+def test_peer_url_as_endpoint(single):
+    assert status_check_error(single.peer_url) == (
+        f"{single.peer_url}: this is a peer URL; use the member's client URL (port 2379 by default)"
     )
 
 
-def listens(port):
+def is_listening(port):
     with socket.socket() as probe:
         return probe.connect_ex(("127.0.0.1", port)) == 0
 
 
-def test_a_grpc_proxy(single, etcd_binary, tmp_path):
-    """It answers for no cluster: a change sent to it would go anywhere."""
+def test_grpc_proxy_as_endpoint(single, etcd_binary, tmp_path):
+    """A proxy does not identify a cluster, and could forward a mutation to any member."""
     port = free_port()
     command = [
         etcd_binary,
@@ -159,37 +165,41 @@ def test_a_grpc_proxy(single, etcd_binary, tmp_path):
     with (tmp_path / "log").open("w") as log:
         proxy = subprocess.Popen([*command, f"--data-dir={tmp_path}/proxy"], stdout=log, stderr=log)
     try:
-        eventually(lambda: listens(port), "the proxy to listen")
-        assert f"http://127.0.0.1:{port} is a gRPC proxy and not a member" in told(f"http://127.0.0.1:{port}")
+        eventually(lambda: is_listening(port), "the proxy to listen")
+        assert f"http://127.0.0.1:{port} is a gRPC proxy, not a member" in status_check_error(
+            f"http://127.0.0.1:{port}"
+        )
     finally:
         proxy.kill()
         proxy.wait()
 
 
-def test_nothing_listens():
-    """Without gRPC's addresses, of either family."""
+def test_connection_refused():
+    """The message omits gRPC's internal address, for both IPv4 and IPv6."""
     for host in ("127.0.0.1", "[::1]"):
         url = f"http://{host}:{free_port()}"
-        assert told(url) == f"{url}: connection refused"
+        assert status_check_error(url) == f"{url}: connection refused"
 
 
-def test_an_unknown_name():
-    """It is no cluster that is down."""
-    assert told("http://etcd.invalid:2379") == ("http://etcd.invalid:2379: the name etcd.invalid cannot be resolved")
+def test_unresolvable_host_name():
+    """It must not look like a cluster that is down."""
+    assert status_check_error("http://etcd.invalid:2379") == (
+        "http://etcd.invalid:2379: cannot resolve host etcd.invalid"
+    )
 
 
-# ---- names in certificates ----
+# ---- Host names in certificates ----
 
 
-class Shown:
-    """A TLS server that shows one certificate, and answers nothing. It hangs up on its first clients, if told so."""
+class TlsServer:
+    """A TLS server that presents one certificate and never responds. It can drop its first few connections."""
 
-    def __init__(self, folder, cert, key, hangs_up=0):
-        self._hangs_up = hangs_up
-        (folder / "shown.crt").write_bytes(cert)
-        (folder / "shown.key").write_bytes(key)
+    def __init__(self, directory, cert, key, connections_to_drop=0):
+        self._connections_to_drop = connections_to_drop
+        (directory / "shissued.crt").write_bytes(cert)
+        (directory / "shissued.key").write_bytes(key)
         self._context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-        self._context.load_cert_chain(folder / "shown.crt", folder / "shown.key")
+        self._context.load_cert_chain(directory / "shissued.crt", directory / "shissued.key")
         self._context.set_alpn_protocols(["h2"])
         self._listener = socket.create_server(("127.0.0.1", 0))
         self.received = b""
@@ -200,8 +210,8 @@ class Shown:
         while True:
             try:
                 plain, _ = self._listener.accept()
-                if self._hangs_up:
-                    self._hangs_up -= 1
+                if self._connections_to_drop:
+                    self._connections_to_drop -= 1
                     plain.close()
                     continue
                 with self._context.wrap_socket(plain, server_side=True) as secure:
@@ -217,57 +227,57 @@ class Shown:
 
 
 def common_name_only(name):
-    """A CA, and a certificate of it that names a host in its CN alone."""
+    """Return a CA certificate, and a certificate and key that name the host only in the CN, all in PEM format."""
     authority = ec.generate_private_key(ec.SECP256R1())
     key = ec.generate_private_key(ec.SECP256R1())
-    ca, host = (x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, text)]) for text in ("ca", name))
-    since, until = NOW - timedelta(days=1), NOW + timedelta(days=9)
-    root = x509.CertificateBuilder(ca, ca, authority.public_key(), 1, since, until)
+    ca, host = (x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, message)]) for message in ("ca", name))
+    not_before, not_after = NOW - timedelta(days=1), NOW + timedelta(days=9)
+    root = x509.CertificateBuilder(ca, ca, authority.public_key(), 1, not_before, not_after)
     root = root.add_extension(x509.BasicConstraints(ca=True, path_length=None), True)
-    leaf = x509.CertificateBuilder(ca, host, key.public_key(), 2, since, until)
+    leaf = x509.CertificateBuilder(ca, host, key.public_key(), 2, not_before, not_after)
     pem = key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption())
     return [*(x.sign(authority, SHA256()).public_bytes(Encoding.PEM) for x in (root, leaf)), pem]
 
 
-def test_a_certificate_for_another_name(tmp_path):
-    """Which names it has, and which was asked for."""
+def test_certificate_for_another_host(tmp_path):
+    """The error lists the valid names and the requested one."""
     authority = trustme.CA()
     authority.cert_pem.write_to_path(tmp_path / "ca")
-    made = authority.issue_cert("etcd-1.example", "10.0.0.1")
-    server = Shown(tmp_path, made.cert_chain_pems[0].bytes(), made.private_key_pem.bytes())
-    assert told(server.url, ca=tmp_path / "ca") == (
-        f"{server.url}: its certificate is for etcd-1.example, 10.0.0.1, and not for localhost"
+    certificate = authority.issue_cert("etcd-1.example", "10.0.0.1")
+    server = TlsServer(tmp_path, certificate.cert_chain_pems[0].bytes(), certificate.private_key_pem.bytes())
+    assert status_check_error(server.url, ca=tmp_path / "ca") == (
+        f"{server.url}: the server certificate is valid for etcd-1.example, 10.0.0.1, not for localhost"
     )
     server.close()
 
 
-def test_a_certificate_that_cannot_be_seen(tmp_path):
-    """A server could hang up at first, and then show gRPC a certificate that no other client accepts."""
+def test_request_is_not_sent_if_certificate_cannot_be_verified(tmp_path):
+    """A server could drop the verification probe, and then present gRPC with a certificate that only gRPC accepts."""
     ca, cert, key = common_name_only("localhost")
     (tmp_path / "ca").write_bytes(ca)
-    server = Shown(tmp_path, cert, key, hangs_up=2)
-    calls = RpcClient(ConnectionConfig((server.url,), ca=tmp_path / "ca"))
+    server = TlsServer(tmp_path, cert, key, connections_to_drop=2)
+    rpc_client = RpcClient(ConnectionConfig((server.url,), ca=tmp_path / "ca"))
     with raises_etcd_error(Kind.Unreachable):
-        calls.send(server.url, "MemberPromote", rpc_pb2.MemberPromoteRequest(ID=1), 2)
+        rpc_client.send(server.url, "MemberPromote", rpc_pb2.MemberPromoteRequest(ID=1), 2)
     assert server.received == b""
     server.close()
 
 
-def test_a_name_in_the_cn_alone_is_not_accepted(tmp_path):
-    """gRPC would take it, and say the token to it; neither a read nor a change gets that far."""
+def test_host_name_only_in_cn_is_rejected(tmp_path):
+    """gRPC would accept it and send the token. Neither reads nor mutations may get that far."""
     ca, cert, key = common_name_only("localhost")
     (tmp_path / "ca").write_bytes(ca)
-    server = Shown(tmp_path, cert, key)
-    text = "its certificate CN=localhost has no subject alternative name, and a CN is not accepted"
-    assert told(server.url, ca=tmp_path / "ca") == f"{server.url}: {text}"
+    server = TlsServer(tmp_path, cert, key)
+    message = "the server certificate CN=localhost has no subject alternative name, and the CN is not accepted instead"
+    assert status_check_error(server.url, ca=tmp_path / "ca") == f"{server.url}: {message}"
     (tmp_path / "password").write_text("secret")
     access = ConnectionConfig((server.url,), ca=tmp_path / "ca", username="root", password_file=tmp_path / "password")
-    calls = RpcClient(access)
-    for call in (
-        lambda: calls.send(server.url, "MemberPromote", rpc_pb2.MemberPromoteRequest(ID=1), 2),
-        lambda: calls.authenticate([server.url]),
+    rpc_client = RpcClient(access)
+    for request in (
+        lambda: rpc_client.send(server.url, "MemberPromote", rpc_pb2.MemberPromoteRequest(ID=1), 2),
+        lambda: rpc_client.authenticate([server.url]),
     ):
-        with raises_etcd_error(Kind.Unreachable, match="a CN is not accepted"):
-            call()
+        with raises_etcd_error(Kind.Unreachable, match="the CN is not accepted"):
+            request()
     assert b"PRI * HTTP/2" not in server.received
     server.close()

@@ -1,4 +1,4 @@
-"""Connections cost files: unused ones are closed, and a replaced client keeps none."""
+"""Idle connections are closed, and so are those of a discarded client."""
 
 from __future__ import annotations
 
@@ -12,28 +12,30 @@ from memberflow.membership.etcd import ConnectionConfig
 from support.harness.command import eventually
 
 
-def connections(member):
-    """How many connections to the member's client port are open."""
-    rows = (row.split() for family in ("tcp", "tcp6") for row in Path(f"/proc/net/{family}").read_text().splitlines())
-    return sum(row[2].endswith(f":{member.client_port:04X}") and row[3] == "01" for row in rows)
+def connection_count(member):
+    """Return the number of established connections to the member's client port."""
+    entries = (
+        entry.split() for family in ("tcp", "tcp6") for entry in Path(f"/proc/net/{family}").read_text().splitlines()
+    )
+    return sum(entry[2].endswith(f":{member.client_port:04X}") and entry[3] == "01" for entry in entries)
 
 
-def test_an_unused_cluster_costs_no_file(single, monkeypatch):
-    """A while after the last look; the next look opens what it needs."""
+def test_idle_connection_is_closed(single, monkeypatch):
+    """The next status check reconnects."""
     options = {**dict(connection._OPTIONS), "grpc.client_idle_timeout_ms": 3000}
     monkeypatch.setattr(connection, "_OPTIONS", tuple(options.items()))
     monkeypatch.setattr(rpc, "IDLE_TIMEOUT", 3)
     with client(single.client_url) as etcd:
         for _ in range(3):
             assert etcd.check_status().progress
-            assert connections(single)
-            eventually(lambda: not connections(single), "the connection to be closed")
+            assert connection_count(single)
+            eventually(lambda: not connection_count(single), "the connection to be closed")
 
 
-def test_a_replaced_client_keeps_no_connection(single):
-    """Its certificates were renewed."""
+def test_discarded_client_closes_its_connections(single):
+    """Clients are replaced when their certificates are renewed."""
     etcd = EtcdClient(ConnectionConfig((single.client_url,)))
     etcd.check_status()
-    assert connections(single)
+    assert connection_count(single)
     del etcd
-    eventually(lambda: not connections(single), "the connection to be closed")
+    eventually(lambda: not connection_count(single), "the connection to be closed")

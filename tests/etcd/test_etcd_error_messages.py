@@ -1,4 +1,4 @@
-"""The texts that docs/runbook.md explains are etcd's own: each is provoked here, on real members."""
+"""Reproduces on real members every etcd error message that docs/runbook.md explains."""
 
 from __future__ import annotations
 
@@ -19,21 +19,21 @@ from memberflow.local.etcd_cluster import LocalMember, bootstrap, kill_all
 from support.harness.core import MIN_PEER_CONNECTION_AGE, eventually
 from support.harness.etcd_versions import latest_binary
 
-PAGE = (Path(__file__).parents[2] / "docs" / "runbook.md").read_text()
-(SECTION,) = re.findall(r"^## What etcd and kubeadm say\n(.*?)^## ", PAGE, re.MULTILINE | re.DOTALL)
+RUNBOOK = (Path(__file__).parents[2] / "docs" / "runbook.md").read_text()
+(SECTION,) = [section for section in RUNBOOK.split("\n## ") if "| `etcdserver: Peer URLs already exists` |" in section]
 
 
 @dataclass
-class World:
-    """Three voters, a learner that has not started, and a machine that is not in the cluster."""
+class Deployment:
+    """Three voters, an unstarted learner, and a member that is not in the cluster."""
 
     etcd: list[LocalMember]
-    #: The answer to an add right after the voters had met.
-    early: str
+    #: The error from a MemberAdd request sent right after the voters connected.
+    early_add_error: str
     learner: int = 0
 
-    def ask(self, method, member=0, **fields):
-        """A member's answer, or the text of its refusal."""
+    def request(self, method, member=0, **fields):
+        """Send a Member* request, and return the response or the error message."""
         client = etcd3.client("127.0.0.1", self.etcd[member].client_port, timeout=5)
         try:
             request = getattr(rpc_pb2, f"Member{method}Request")(**fields)
@@ -43,166 +43,173 @@ class World:
         finally:
             client.close()
 
-    def lead(self):
-        """The first member leads. A new leader does not know how far the others were, and etcd says other things."""
-        first = next(row.ID for row in self.ask("List").members if row.name == self.etcd[0].name)
+    def make_first_leader(self):
+        """Transfer leadership now: a newly elected leader lacks replication progress, and returns other errors."""
+        first = next(entry.ID for entry in self.request("List").members if entry.name == self.etcd[0].name)
         for member in self.etcd[1:3]:
             client = etcd3.client("127.0.0.1", member.client_port, timeout=5)
-            with suppress(grpc.RpcError):  # it does not lead
+            with suppress(grpc.RpcError):  # not the leader
                 client.maintenancestub.MoveLeader(rpc_pb2.MoveLeaderRequest(targetID=first), timeout=8)
             client.close()
 
     def add(self, member):
-        return self.ask("Add", peerURLs=[self.etcd[member].peer_url], isLearner=True)
+        return self.request("Add", peerURLs=[self.etcd[member].peer_url], isLearner=True)
 
-    def start(self, member, *listed, state="existing"):
-        """A member's first start, as one of these members."""
-        cluster = ",".join(f"{m.name}={m.peer_url}" for m in (self.etcd[number] for number in listed))
-        values = {"ETCD_INITIAL_CLUSTER": cluster, "ETCD_INITIAL_CLUSTER_STATE": state}
-        own = {"ETCD_INITIAL_ADVERTISE_PEER_URLS": self.etcd[member].peer_url, "ETCD_INITIAL_CLUSTER_TOKEN": "texts"}
-        self.etcd[member].start({**values, **own})
+    def start(self, member, *initial_members, state="existing"):
+        """Start a member for the first time, with the given members in ETCD_INITIAL_CLUSTER."""
+        cluster = ",".join(f"{m.name}={m.peer_url}" for m in (self.etcd[number] for number in initial_members))
+        member_env = {"ETCD_INITIAL_CLUSTER": cluster, "ETCD_INITIAL_CLUSTER_STATE": state}
+        common_env = {
+            "ETCD_INITIAL_ADVERTISE_PEER_URLS": self.etcd[member].peer_url,
+            "ETCD_INITIAL_CLUSTER_TOKEN": "texts",
+        }
+        self.etcd[member].start({**member_env, **common_env})
 
-    def logged(self, member, text):
-        """The text, once the member has logged it. Then its machine is empty."""
+    def wait_for_log(self, member, text):
+        """Wait until the member logs `text`, then kill it, delete its data and return `text`."""
         log = self.etcd[member].directory / "etcd.log"
-        eventually(lambda: text in log.read_text(), f"the log to say: {text}", 20)
+        eventually(lambda: text in log.read_text(), f"the log message: {text}", 20)
         self.etcd[member].kill()
         shutil.rmtree(log.parent)
         return text
 
 
 @pytest.fixture(scope="module")
-def world(etcd_binary, tmp_path_factory):
-    folder = tmp_path_factory.mktemp("texts")
-    etcd = [LocalMember(f"etcd-{n}", etcd_binary, folder / f"etcd-{n}") for n in range(1, 6)]
+def deployment(etcd_binary, tmp_path_factory):
+    directory = tmp_path_factory.mktemp("texts")
+    etcd = [LocalMember(f"etcd-{n}", etcd_binary, directory / f"etcd-{n}") for n in range(1, 6)]
     bootstrap(etcd[:3], "texts")
-    made = World(etcd, early="")
-    made.lead()
-    made.early = made.add(3)
+    deployment = Deployment(etcd, early_add_error="")
+    deployment.make_first_leader()
+    deployment.early_add_error = deployment.add(3)
     time.sleep(MIN_PEER_CONNECTION_AGE)  # etcd's HealthInterval
-    made.learner = made.add(3).member.ID
-    yield made
+    deployment.learner = deployment.add(3).member.ID
+    yield deployment
     kill_all(etcd)
 
 
-def promote_a_voter(world, text):
-    """A voter that lags a little gets the text of a learner that does."""
-    voter = next(row.ID for row in world.ask("List").members if not row.isLearner)
-    return eventually(lambda: (told := world.ask("Promote", ID=voter)) == text and told, text, 20, 0.2)
+def promote_a_voter(deployment, text):
+    """Retry, because a slightly lagging voter gets the error for a lagging learner."""
+    voter = next(entry.ID for entry in deployment.request("List").members if not entry.isLearner)
+    return eventually(lambda: (error := deployment.request("Promote", ID=voter)) == text and error, text, 20, 0.2)
 
 
-def remove_the_only_member(world, text):
-    world.start(4, 4, state="new")
-    world.etcd[4].wait_until_serving()
-    return world.ask("Remove", member=4, ID=world.ask("List", member=4).members[0].ID)
+def remove_the_only_member(deployment, text):
+    deployment.start(4, 4, state="new")
+    deployment.etcd[4].wait_until_serving()
+    return deployment.request("Remove", member=4, ID=deployment.request("List", member=4).members[0].ID)
 
 
-def start_with_another_list(world, text):
-    world.start(3, 0, 3)
-    return world.logged(3, text)
+def start_with_missing_members(deployment, text):
+    deployment.start(3, 0, 3)
+    return deployment.wait_for_log(3, text)
 
 
-def start_with_an_old_list(world, text):
-    """One of its members was replaced since."""
-    world.start(3, 0, 1, 4, 3)
-    return world.logged(3, text)
+def start_with_stale_members(deployment, text):
+    """Start with a list in which one member has since been replaced."""
+    deployment.start(3, 0, 1, 4, 3)
+    return deployment.wait_for_log(3, text)
 
 
-def start_as_a_new_cluster(world, text):
-    world.start(3, 0, 1, 2, 3, state="new")
-    return world.logged(3, text)
+def start_as_a_new_cluster(deployment, text):
+    deployment.start(3, 0, 1, 2, 3, state="new")
+    return deployment.wait_for_log(3, text)
 
 
-def ask_a_learner(world, text):
-    world.start(3, 0, 1, 2, 3)
-    world.etcd[3].wait_until_serving()
-    return world.ask("List", member=3, linearizable=True)
+def list_members_at_learner(deployment, text):
+    deployment.start(3, 0, 1, 2, 3)
+    deployment.etcd[3].wait_until_serving()
+    return deployment.request("List", member=3, linearizable=True)
 
 
-def start_a_removed_member(world, text):
-    """The learner of the scene before."""
-    world.ask("Remove", ID=world.learner)
-    eventually(lambda: world.etcd[3].process.exit_code() is not None, "the removed member to end")
-    world.etcd[3].start()
-    return world.logged(3, text)
+def start_a_removed_member(deployment, text):
+    """Remove and restart the learner that `list_members_at_learner` started."""
+    deployment.request("Remove", ID=deployment.learner)
+    eventually(lambda: deployment.etcd[3].process.exit_code() is not None, "the removed member to exit")
+    deployment.etcd[3].start()
+    return deployment.wait_for_log(3, text)
 
 
-def start_a_voter_without_its_data(world, text, state="new"):
-    world.etcd[2].kill()
-    shutil.rmtree(world.etcd[2].directory, ignore_errors=True)
-    world.start(2, 0, 1, 2, state=state)
-    return world.logged(2, text)
+def start_a_voter_without_its_data(deployment, text, state="new"):
+    deployment.etcd[2].kill()
+    shutil.rmtree(deployment.etcd[2].directory, ignore_errors=True)
+    deployment.start(2, 0, 1, 2, state=state)
+    return deployment.wait_for_log(2, text)
 
 
-def start_with_a_flag_beside_the_environment(world, text):
-    world.etcd[4].kill()  # it served the scene of the only member
-    shutil.rmtree(world.etcd[4].directory)
-    world.etcd[4].flags = ("--name=another",)
-    world.start(4, 4, state="new")
-    return world.logged(4, text)
+def start_with_conflicting_flag(deployment, text):
+    deployment.etcd[4].kill()  # still running from `remove_the_only_member`
+    shutil.rmtree(deployment.etcd[4].directory)
+    deployment.etcd[4].flags = ("--name=another",)
+    deployment.start(4, 4, state="new")
+    return deployment.wait_for_log(4, text)
 
 
-def start_with_a_file(world, text):
-    file = world.etcd[4].directory.parent / "etcd.yaml"
-    file.write_text(f"data-dir: {file.parent}/of-the-file\nlisten-client-urls: {world.etcd[4].client_url}\n")
-    world.etcd[4].flags = (f"--config-file={file}",)
-    world.start(4, 4, state="new")
-    return world.logged(4, text)
+def start_with_config_file(deployment, text):
+    file = deployment.etcd[4].directory.parent / "etcd.yaml"
+    file.write_text(f"data-dir: {file.parent}/of-the-file\nlisten-client-urls: {deployment.etcd[4].client_url}\n")
+    deployment.etcd[4].flags = (f"--config-file={file}",)
+    deployment.start(4, 4, state="new")
+    return deployment.wait_for_log(4, text)
 
 
-def start_where_no_voter_answers(world, text):
-    """To a voter that refuses its peer certificate, the same."""
-    new = world.etcd[4]
+def start_without_reachable_voter(deployment, text):
+    """Provoke the error that also appears when the voters reject the peer certificate."""
+    new = deployment.etcd[4]
     new.flags = ()
-    values = {"ETCD_INITIAL_CLUSTER": f"etcd-1=http://127.0.0.1:1,{new.name}={new.peer_url}"}
-    new.start({**values, "ETCD_INITIAL_CLUSTER_STATE": "existing", "ETCD_INITIAL_ADVERTISE_PEER_URLS": new.peer_url})
-    return world.logged(4, text)
+    member_env = {"ETCD_INITIAL_CLUSTER": f"etcd-1=http://127.0.0.1:1,{new.name}={new.peer_url}"}
+    new.start(
+        {**member_env, "ETCD_INITIAL_CLUSTER_STATE": "existing", "ETCD_INITIAL_ADVERTISE_PEER_URLS": new.peer_url}
+    )
+    return deployment.wait_for_log(4, text)
 
 
-# In this order: some scenes need what those before them left.
-SCENES = {
-    "etcdserver: unhealthy cluster": lambda world, _: world.early,
-    "etcdserver: too many learner members in cluster": lambda world, _: world.add(4),
-    "etcdserver: Peer URLs already exists": lambda world, _: world.add(0),
-    "etcdserver: member not found": lambda world, _: world.ask("Remove", ID=1),
+# The order matters: some reproducers depend on the state that earlier ones leave behind.
+REPRODUCERS = {
+    "etcdserver: unhealthy cluster": lambda deployment, _: deployment.early_add_error,
+    "etcdserver: too many learner members in cluster": lambda deployment, _: deployment.add(4),
+    "etcdserver: Peer URLs already exists": lambda deployment, _: deployment.add(0),
+    "etcdserver: member not found": lambda deployment, _: deployment.request("Remove", ID=1),
     "etcdserver: can only promote a learner member which is in sync with leader": (
-        lambda world, _: world.ask("Promote", ID=world.learner)
+        lambda deployment, _: deployment.request("Promote", ID=deployment.learner)
     ),
     "etcdserver: can only promote a learner member": promote_a_voter,
     "etcdserver: re-configuration failed due to not enough started members": remove_the_only_member,
-    "member count is unequal": start_with_another_list,
-    "no match found for existing member": start_with_an_old_list,
+    "member count is unequal": start_with_missing_members,
+    "no match found for existing member": start_with_stale_members,
     "cluster ID mismatch": start_as_a_new_cluster,
-    "etcdserver: rpc not supported for learner": ask_a_learner,
+    "etcdserver: rpc not supported for learner": list_members_at_learner,
     "the member has been permanently removed from the cluster": start_a_removed_member,
-    "conflicting environment variable is shadowed by corresponding command-line flag": (
-        start_with_a_flag_beside_the_environment
+    "conflicting environment variable is shadowed by corresponding command-line flag": (start_with_conflicting_flag),
+    "other configuration command line flags and environment variables will be ignored if provided": (
+        start_with_config_file
     ),
-    "other configuration command line flags and environment variables will be ignored if provided": start_with_a_file,
-    "could not retrieve cluster information from the given URLs": start_where_no_voter_answers,
+    "could not retrieve cluster information from the given URLs": start_without_reachable_voter,
     "has already been bootstrapped": start_a_voter_without_its_data,
-    "is out of range [lastIndex(0)]": lambda world, text: start_a_voter_without_its_data(world, text, "existing"),
+    "is out of range [lastIndex(0)]": lambda deployment, text: start_a_voter_without_its_data(
+        deployment, text, "existing"
+    ),
 }
 
 
-def test_etcd_says_what_the_runbook_explains(world):
-    """A text that etcd words in another way is found by nobody."""
-    said = {text: scene(world, text) for text, scene in SCENES.items()}
-    assert said == {text: text for text in SCENES}
+def test_etcd_emits_documented_messages(deployment):
+    """Operators search the runbook for the exact text."""
+    messages = {text: reproduce(deployment, text) for text, reproduce in REPRODUCERS.items()}
+    assert messages == {text: text for text in REPRODUCERS}
 
 
-def test_each_text_in_the_runbook_has_its_scene():
-    """But those of kubeadm, which are in its own source."""
-    assert set(re.findall(r"^\| `(.+?)` \|", SECTION, re.MULTILINE)) == {*SCENES, UNREADABLE}
+def test_every_documented_message_has_a_reproducer():
+    """kubeadm's messages are exempt, since they come from its own source."""
+    assert set(re.findall(r"^\| `(.+?)` \|", SECTION, re.MULTILINE)) == {*REPRODUCERS, UNMARSHAL_PANIC}
 
 
-UNREADABLE = "unmarshal should never fail"
+UNMARSHAL_PANIC = "unmarshal should never fail"
 
 
-def test_a_log_of_3_5_stops_a_new_member_of_3_7(tmp_path):
-    """The voter runs 3.6 by now. The cure of the runbook puts a snapshot in the place of the old entries."""
+def test_snapshot_lets_3_7_member_join_cluster_with_3_5_log(tmp_path):
+    """Log entries from 3.5 crash a new 3.7 member. The runbook's workaround replaces them with a snapshot."""
     voter, new = (LocalMember(name, latest_binary("3.5"), tmp_path / name) for name in ("old", "new"))
-    world = World([voter, new], early="")
+    deployment = Deployment([voter, new], early_add_error="")
 
     def restart(*flags):
         voter.stop()
@@ -214,14 +221,14 @@ def test_a_log_of_3_5_stops_a_new_member_of_3_7(tmp_path):
     try:
         voter.binary, new.binary = latest_binary("3.6"), latest_binary("3.7")
         restart()
-        page = f"{voter.client_url}/version"
-        eventually(lambda: b'"etcdcluster":"3.6' in loopback.get(page, timeout=1), "the version of the cluster")
-        world.add(1)
-        world.start(1, 0, 1)
-        world.logged(1, UNREADABLE)
+        url = f"{voter.client_url}/version"
+        eventually(lambda: b'"etcdcluster":"3.6' in loopback.get(url, timeout=1), "the cluster version to become 3.6")
+        deployment.add(1)
+        deployment.start(1, 0, 1)
+        deployment.wait_for_log(1, UNMARSHAL_PANIC)
         restart("--snapshot-count=1")
         restart()
-        world.start(1, 0, 1)
+        deployment.start(1, 0, 1)
         new.wait_until_serving()
     finally:
         kill_all([voter, new])

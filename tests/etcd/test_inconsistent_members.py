@@ -1,4 +1,4 @@
-"""A member that lies about leader, term, list or itself is shown and not obeyed, where the others contradict it."""
+"""A member that misreports its leader, term, member list or ID is reported, and outvoted by the others."""
 
 from __future__ import annotations
 
@@ -12,27 +12,29 @@ from memberflow.membership.etcd_errors import Kind
 from support.checks.etcd_errors import raises_etcd_error
 
 CLUSTER = 0xC0FFEE
-LEADER, FOLLOWER, LIAR = 1, 2, 3
-ABSURD = 2**63
-SPLIT = "etcd's --force-new-cluster makes two of one"
+LEADER, FOLLOWER, FAULTY = 1, 2, 3
+IMPLAUSIBLE_TERM = 2**63
+SPLIT_CAUSE = "--force-new-cluster can cause this"
 
 
-class Cluster:
-    """Three servers that seem to be voters; `says` is what one of them claims to be its status and its list."""
+class StubCluster:
+    """Three stub voters. Tests change `status`, `ids` and `lists` to control what each one reports."""
 
     def __init__(self, stack):
-        self.servers = {n: stack.enter_context(Closing(self._answers(n))) for n in (LEADER, FOLLOWER, LIAR)}
+        self.servers = {
+            n: stack.enter_context(ClosingStubMember(self._responder(n))) for n in (LEADER, FOLLOWER, FAULTY)
+        }
         self.status = {n: {"leader": LEADER, "raftTerm": 5} for n in self.servers}
         self.ids = {n: n for n in self.servers}
-        rows = [rpc_pb2.Member(ID=n, name=f"etcd-{n}", clientURLs=[self.servers[n].url]) for n in self.servers]
-        self.lists = dict.fromkeys(self.servers, rows)
+        members = [rpc_pb2.Member(ID=n, name=f"etcd-{n}", clientURLs=[self.servers[n].url]) for n in self.servers]
+        self.lists = dict.fromkeys(self.servers, members)
 
     @property
     def urls(self):
         return [server.url for server in self.servers.values()]
 
-    def _answers(self, number):
-        def answer(method, _):
+    def _responder(self, number):
+        def respond(method, _):
             header = rpc_pb2.ResponseHeader(cluster_id=CLUSTER, member_id=self.ids[number])
             if method == "Status":
                 return rpc_pb2.StatusResponse(header=header, version="3.6.0", **self.status[number])
@@ -40,11 +42,11 @@ class Cluster:
                 return rpc_pb2.MemberListResponse(header=header, members=self.lists[number])
             return "etcdserver: member not found"
 
-        return answer
+        return respond
 
 
-class Closing(StubMember):
-    """For a `with` block."""
+class ClosingStubMember(StubMember):
+    """A stub member that can be used as a context manager."""
 
     def __enter__(self):
         return self
@@ -55,39 +57,42 @@ class Closing(StubMember):
 
 @pytest.fixture
 def cluster():
-    """All of them tell the truth at first."""
+    """Yield three voters that initially agree."""
     with ExitStack() as stack:
-        yield Cluster(stack)
+        yield StubCluster(stack)
 
 
-def test_an_absurd_term_is_shown_and_not_obeyed(cluster):
-    """The leader stays the one that the others know, the list is theirs, and a change goes to it."""
-    cluster.status[LIAR] = {"leader": LIAR, "raftTerm": ABSURD}
-    cluster.lists[LIAR] = cluster.lists[LIAR][2:]
+def test_implausible_term_is_reported_and_ignored(cluster):
+    """The leader and the member list are those of the majority, and mutations go to that leader."""
+    cluster.status[FAULTY] = {"leader": FAULTY, "raftTerm": IMPLAUSIBLE_TERM}
+    cluster.lists[FAULTY] = cluster.lists[FAULTY][2:]
     with client(*reversed(cluster.urls)) as etcd:
         status = etcd.check_status()
         assert (status.leader, status.term) == ("1", 5)
         assert len(status.members) == 3
-        assert status.list_conflicts == (f"another cluster with the same ID has etcd-3 (3): {SPLIT}",)
+        assert status.list_conflicts == (
+            f"another cluster with the same ID has the members etcd-3 (3) ({SPLIT_CAUSE})",
+        )
         assert status.unknown_voters == ("3",)
-        assert f"claims raft term {ABSURD}, and 2 of 3 voters are at earlier terms" in status.unresponsive["3"]
+        assert (
+            f"reports raft term {IMPLAUSIBLE_TERM}, but 2 of 3 voters are at earlier terms" in status.unresponsive["3"]
+        )
         with raises_etcd_error(Kind.MemberNotFound):
             etcd.promote("abc", 5)
     assert [n for n, server in cluster.servers.items() if server.count("MemberPromote")] == [LEADER]
 
 
-def test_a_member_that_claims_to_lead_is_not_obeyed(cluster):
-    """In the term of the others."""
-    cluster.status[LIAR] = {"leader": LIAR, "raftTerm": 5}
+def test_false_leadership_claim_in_same_term_is_ignored(cluster):
+    cluster.status[FAULTY] = {"leader": FAULTY, "raftTerm": 5}
     with client(*reversed(cluster.urls)) as etcd:
         status = etcd.check_status()
     assert status.leader == "1"
     assert status.unknown_voters == ("3",)
 
 
-def test_between_two_claims_nobody_leads(cluster):
-    """One voter is down, and one of the other two lies: which, nobody can know, so nothing is sent."""
-    cluster.status[LIAR] = {"leader": LIAR, "raftTerm": ABSURD}
+def test_conflicting_claims_without_majority_mean_no_leader(cluster):
+    """With one voter down, it is impossible to tell which of the other two is right, so nothing is sent."""
+    cluster.status[FAULTY] = {"leader": FAULTY, "raftTerm": IMPLAUSIBLE_TERM}
     cluster.servers[FOLLOWER].close()
     with client(*cluster.urls) as etcd:
         assert etcd.check_status().leader == ""
@@ -95,20 +100,19 @@ def test_between_two_claims_nobody_leads(cluster):
             etcd.promote("abc", 5)
 
 
-def test_a_member_cannot_speak_for_another(cluster):
-    """The follower is down, and the liar answers in its name."""
-    cluster.ids[LIAR] = FOLLOWER
+def test_member_cannot_impersonate_another(cluster):
+    """The follower is down, and the faulty member responds with the follower's ID."""
+    cluster.ids[FAULTY] = FOLLOWER
     cluster.servers[FOLLOWER].close()
     with client(*cluster.urls) as etcd:
         status = etcd.check_status()
     assert list(status.statuses) == ["1"]
-    assert status.unresponsive["3"].endswith("answers as member 2")
+    assert status.unresponsive["3"].endswith("responds as member 2")
 
 
-def test_a_list_of_thousands_costs_no_thousand_connections(cluster):
-    """As many are asked as a cluster could have."""
-    strangers = [rpc_pb2.Member(ID=n, clientURLs=[f"http://127.0.0.1:{n}"]) for n in range(1000, 3000)]
-    cluster.lists = {number: [*rows, *strangers] for number, rows in cluster.lists.items()}
+def test_huge_member_list_opens_few_connections(cluster):
+    fake_members = [rpc_pb2.Member(ID=n, clientURLs=[f"http://127.0.0.1:{n}"]) for n in range(1000, 3000)]
+    cluster.lists = {number: [*members, *fake_members] for number, members in cluster.lists.items()}
     with client(*cluster.urls) as etcd:
         for _ in range(2):
             status = etcd.check_status()

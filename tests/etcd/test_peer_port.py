@@ -1,4 +1,4 @@
-"""The question to a peer port: what it takes for an answer, how long it waits, and what it never tells."""
+"""Reading the cluster ID from a peer port: accepted responses, timeouts and credentials."""
 
 from __future__ import annotations
 
@@ -17,10 +17,10 @@ from support.checks.etcd_errors import raises_etcd_error
 
 
 class Server(ThreadingHTTPServer):
-    """Answers each GET with these headers, and keeps the requests' headers."""
+    """An HTTP server that responds to every GET with the given headers, and records the requests."""
 
     def __init__(self, **headers):
-        self.asked = []
+        self.requests = []
         self.headers = {name.replace("_", "-"): value for name, value in headers.items()}
         super().__init__(("127.0.0.1", 0), Handler)
         Thread(target=self.serve_forever, daemon=True).start()
@@ -30,12 +30,12 @@ class Server(ThreadingHTTPServer):
         return f"http://127.0.0.1:{self.server_port}"
 
     def handle_error(self, request, client_address):
-        """A client that hangs up is what these tests are about."""
+        """Ignore errors, because these tests' clients disconnect on purpose."""
 
 
 class Handler(BaseHTTPRequestHandler):
     def do_GET(self):
-        self.server.asked.append((self.path, dict(self.headers)))
+        self.server.requests.append((self.path, dict(self.headers)))
         self.send_response(200)
         for name, value in self.server.headers.items():
             self.send_header(name, value)
@@ -43,12 +43,12 @@ class Handler(BaseHTTPRequestHandler):
         self.wfile.write(b"[]")
 
     def log_message(self, *args):
-        """Quiet."""
+        """Disable logging."""
 
 
 @pytest.fixture
 def serve():
-    """Makes servers that end with the test."""
+    """Yield a factory for servers that are stopped after the test."""
     servers = []
 
     def make(**headers):
@@ -61,48 +61,50 @@ def serve():
         server.server_close()
 
 
-def asked(*urls, **access):
-    """The answer of these peer URLs."""
+def peer_cluster_id(*urls, **access):
+    """Return the cluster ID that the peer URLs report."""
     with client("http://127.0.0.1:1", **access) as etcd:
         return etcd.peer_cluster_id(urls)
 
 
-def test_the_cluster_of_a_peer_port(serve):
-    """No credential goes there. Of several URLs one is enough."""
+def test_cluster_id_is_read_without_credentials(serve):
+    """One responsive URL is enough."""
     server = serve(X_Etcd_Cluster_ID="C0FFEE")
-    assert asked(f"http://127.0.0.1:{free_port()}", server.url) == "c0ffee"
-    [(path, headers)] = server.asked
+    assert peer_cluster_id(f"http://127.0.0.1:{free_port()}", server.url) == "c0ffee"
+    [(path, headers)] = server.requests
     assert path == "/members"
     assert set(headers) <= {"Host", "Accept-Encoding"}
 
 
-@pytest.mark.parametrize("headers", [{}, {"X_Etcd_Cluster_ID": "not hex"}, {"X_Etcd_Cluster_ID": "c" * 100_000}])
-def test_other_answers_are_none(serve, headers):
-    """Something else listens there."""
+@pytest.mark.parametrize(
+    "headers",
+    [{}, {"X_Etcd_Cluster_ID": "not hex"}, {"X_Etcd_Cluster_ID": "c" * 100_000}],
+    ids=["missing", "not hex", "oversized"],
+)
+def test_response_without_valid_cluster_id_is_rejected(serve, headers):
     with raises_etcd_error(Kind.Unreachable):
-        asked(serve(**headers).url)
+        peer_cluster_id(serve(**headers).url)
 
 
-def test_why_nothing_answers():
-    """Each URL with its reason, and one deadline for all of them."""
-    started = time.monotonic()
+def test_refused_connection_fails_fast_with_its_cause():
+    started_at = time.monotonic()
     with raises_etcd_error(Kind.Unreachable, match="refused"):
-        asked(f"http://127.0.0.1:{free_port()}")
-    assert time.monotonic() - started < 1
+        peer_cluster_id(f"http://127.0.0.1:{free_port()}")
+    assert time.monotonic() - started_at < 1
 
 
-def test_an_https_peer_must_be_certified_by_the_clusters_authority(serve, tmp_path):
-    """And is told no certificate of ours."""
+def test_https_peer_is_verified_against_cluster_ca(serve, tmp_path):
+    """The client certificate is never presented to a peer port."""
     authority, server = trustme.CA(), serve(X_Etcd_Cluster_ID="c0ffee")
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     authority.issue_cert("127.0.0.1").configure_cert(context)
     server.socket = context.wrap_socket(server.socket, server_side=True)
-    for name, known in (("own", authority), ("other", trustme.CA())):
-        known.cert_pem.write_to_path(tmp_path / name)
+    for name, ca in (("own", authority), ("other", trustme.CA())):
+        ca.cert_pem.write_to_path(tmp_path / name)
     url = server.url.replace("http:", "https:")
-    assert asked(url, ca=tmp_path / "own") == "c0ffee"
+    assert peer_cluster_id(url, ca=tmp_path / "own") == "c0ffee"
     with raises_etcd_error(Kind.ClientCertRequired, match="unable to get local issuer certificate"):
-        asked(url, ca=tmp_path / "other")
-    context.verify_mode = ssl.CERT_REQUIRED  # as members with mTLS have it
+        peer_cluster_id(url, ca=tmp_path / "other")
+    context.verify_mode = ssl.CERT_REQUIRED  # as with --peer-client-cert-auth
     with raises_etcd_error(Kind.ClientCertRequired):
-        asked(url, ca=tmp_path / "own")
+        peer_cluster_id(url, ca=tmp_path / "own")

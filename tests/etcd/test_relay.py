@@ -1,4 +1,4 @@
-"""The relay on a real member: what it spoils, and what it knows of the calls that came by."""
+"""The fault-injecting relay in front of a real member: its faults, and its record of requests."""
 
 from __future__ import annotations
 
@@ -17,33 +17,33 @@ from support.harness.core import eventually
 from support.harness.relay import Fault, Relay
 
 
-def test_plain_http_is_spoilt_too(harness):
-    """Once the fault is used up, it works again."""
+def test_faults_apply_to_plain_http(harness):
+    """Requests succeed again once the fault is exhausted."""
     cluster = harness.cluster()
     relay = cluster.relays[cluster.leader().name]
-    page = f"http://127.0.0.1:{relay.port}/debug/vars"
-    assert b"raft.status" in loopback.get(page, timeout=5)
+    url = f"http://127.0.0.1:{relay.port}/debug/vars"
+    assert b"raft.status" in loopback.get(url, timeout=5)
     relay.inject(fault := Fault("GET /debug/vars", "refuse"))
-    with pytest.raises(OSError):  # noqa: PT011  (a broken connection has many names)
-        loopback.get(page, timeout=5)
+    with pytest.raises(OSError):  # noqa: PT011  (the exact error varies)
+        loopback.get(url, timeout=5)
     assert [c.forwarded for c in relay.calls if c.method == "GET /debug/vars"] == [False]
     assert (fault.hits, fault.times) == (1, 0)
-    assert b"raft.status" in loopback.get(page, timeout=5)
+    assert b"raft.status" in loopback.get(url, timeout=5)
 
 
-def test_its_end_closes_its_connections():
-    """A caller then hears at once that it is gone. An open connection would be left to the garbage collection."""
+def test_stop_closes_open_connections():
+    """Otherwise, clients would not notice until the connections are garbage collected."""
     relay = Relay(free_port(), free_port())
     relay.start()
     with closing(socket.create_connection(("127.0.0.1", relay.port), timeout=10)) as connection:
-        connection.sendall(b"GE")  # not enough to know the protocol
+        connection.sendall(b"GE")  # too short to identify the protocol
         eventually(lambda: relay.connections, "the connection")
         relay.stop()
         assert connection.recv(1) == b""
 
 
-def test_a_change_is_known_by_its_member(harness):
-    """Whatever became of its answer: peer URL and ID of an add, the ID of what follows."""
+def test_mutations_are_recorded_with_their_member(harness):
+    """An add is recorded with its peer URL and member ID, and later requests with the ID, whatever their result."""
     cluster = harness.cluster()
     new = cluster.new_member()
     with client(*cluster.endpoints()) as etcd:
@@ -60,19 +60,19 @@ def test_a_change_is_known_by_its_member(harness):
     ]
 
 
-def test_a_call_that_its_caller_gives_up_has_ended(harness):
-    """A call that counts as under way for ever would look like one that came later."""
+def test_abandoned_request_is_marked_as_ended(harness):
+    """Otherwise, it would appear to overlap with every later request."""
     cluster = harness.cluster()
     relay = cluster.relays[cluster.leader().name]
     relay.inject(Fault("Status", "delay", seconds=60))
     with client(*cluster.endpoints()) as etcd:
         etcd.check_status()
-    [given_up] = [call for call in relay.calls if call.fault == "delay"]
-    eventually(lambda: given_up.ended, "the relay to hear that the caller gave up", 5)
+    [abandoned] = [request for request in relay.calls if request.fault == "delay"]
+    eventually(lambda: abandoned.ended, "the relay to notice the cancellation", 5)
 
 
-def test_a_fault_tells_whether_it_was_used(harness):
-    """One that no call came for was no trouble to anybody."""
+def test_unused_faults_are_reported(harness):
+    """A fault that never triggers means that the test did not exercise it."""
     cluster = harness.cluster()
     cluster.inject(Fault("Status", "refuse", times=1), Fault("MemberRemove", "lose"))
     with client(*cluster.endpoints()) as etcd, pytest.raises(ClusterUnreachable):

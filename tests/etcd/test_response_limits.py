@@ -1,4 +1,4 @@
-"""A lying member: its answers are as long, as slow and as large as it likes. No look waits or grows for it."""
+"""A malicious member's responses can be arbitrarily slow or large. Time and memory must stay bounded."""
 
 from __future__ import annotations
 
@@ -20,11 +20,11 @@ from memberflow.membership.errors import ClusterUnreachable
 from support.harness.command import eventually
 
 
-class Liar:
-    """A TCP server that sends each client these pieces, with a pause after each, until the client goes."""
+class MaliciousServer:
+    """A TCP server that sends the given chunks to each client, pausing after each, until the client disconnects."""
 
-    def __init__(self, *pieces, pause=0.0):
-        self._pieces = pieces
+    def __init__(self, *chunks, pause=0.0):
+        self._chunks = chunks
         self._pause = pause
         self._listener = socket.create_server(("127.0.0.1", 0))
         self.port = self._listener.getsockname()[1]
@@ -41,13 +41,13 @@ class Liar:
                 client, _ = self._listener.accept()
             except OSError:
                 return
-            threading.Thread(target=self._lie, args=(client,), daemon=True).start()
+            threading.Thread(target=self._send_chunks, args=(client,), daemon=True).start()
 
-    def _lie(self, client):
+    def _send_chunks(self, client):
         with client:
             client.recv(65536)
             try:
-                for piece in self._pieces:
+                for piece in self._chunks:
                     client.sendall(piece)
                     self.sent += len(piece)
                     time.sleep(self._pause)
@@ -55,161 +55,161 @@ class Liar:
                 pass
 
 
-HEAD = b"HTTP/1.1 200 OK\r\n"
-DRIP = [b"x"] * 1000
+STATUS_LINE = b"HTTP/1.1 200 OK\r\n"
+SINGLE_BYTES = [b"x"] * 1000
 
 
 @pytest.mark.parametrize(
-    "pieces",
+    "chunks",
     [
-        [HEAD + b"Content-Length: 1000\r\n\r\n", *DRIP],
-        [HEAD + b"Transfer-Encoding: chunked\r\n\r\n", *[b"1\r\nx\r\n"] * 1000],
-        [HEAD + b"X: ", *DRIP],
-        DRIP,
+        [STATUS_LINE + b"Content-Length: 1000\r\n\r\n", *SINGLE_BYTES],
+        [STATUS_LINE + b"Transfer-Encoding: chunked\r\n\r\n", *[b"1\r\nx\r\n"] * 1000],
+        [STATUS_LINE + b"X: ", *SINGLE_BYTES],
+        SINGLE_BYTES,
         [b"HTTP/1.1 100 Continue\r\n\r\n"] * 1000,
     ],
-    ids=["body", "chunks", "header", "no HTTP", "go on"],
+    ids=["body", "chunks", "header", "not HTTP", "100 Continue"],
 )
-def test_a_byte_now_and_then_holds_nobody(pieces):
-    """There is one deadline for all of an answer, and not one for every byte. The thread that read it ends, too."""
-    liar = Liar(*pieces, pause=0.05)
+def test_slow_response_hits_overall_deadline(chunks):
+    """The deadline covers the whole response rather than each read, and the reader thread exits too."""
+    server = MaliciousServer(*chunks, pause=0.05)
     threads = threading.active_count()
-    started = time.monotonic()
+    started_at = time.monotonic()
     with pytest.raises(TimeoutError):
-        http_get(f"http://127.0.0.1:{liar.port}", "/debug/vars", None, 0.3)
-    assert 0.25 < time.monotonic() - started < 1
-    liar.close()
-    eventually(lambda: threading.active_count() <= threads, "the end of the thread", 5)
+        http_get(f"http://127.0.0.1:{server.port}", "/debug/vars", None, 0.3)
+    assert 0.25 < time.monotonic() - started_at < 1
+    server.close()
+    eventually(lambda: threading.active_count() <= threads, "the reader thread to exit", 5)
 
 
 @pytest.mark.parametrize("length", [f"Content-Length: {10**10}", "Connection: close"])
-def test_an_answer_without_an_end_fills_no_memory(length):
-    """The member would send gigabytes; a little more than the limit is read, and the connection is closed."""
-    liar = Liar(HEAD + length.encode() + b"\r\n\r\n", *[bytes(65536)] * 1000)
-    with pytest.raises(OSError, match="more than"):
-        http_get(f"http://127.0.0.1:{liar.port}", "/debug/vars", None, 5)
-    liar.close()
-    assert liar.sent < 2 * MAX_PAGE_BYTES + 8 * 1024 * 1024  # the system's own buffers
+def test_endless_response_is_cut_off(length):
+    """The connection is closed shortly after the size limit is reached."""
+    server = MaliciousServer(STATUS_LINE + length.encode() + b"\r\n\r\n", *[bytes(65536)] * 1000)
+    with pytest.raises(OSError, match="exceeds"):
+        http_get(f"http://127.0.0.1:{server.port}", "/debug/vars", None, 5)
+    server.close()
+    assert server.sent < 2 * MAX_PAGE_BYTES + 8 * 1024 * 1024  # allow for socket buffers
 
 
-def test_a_resolver_that_hangs_holds_nobody(monkeypatch):
-    """The system's resolver takes 15 s and more."""
-    answer = threading.Event()
-    monkeypatch.setattr(socket, "getaddrinfo", lambda *_, **__: answer.wait(30))
-    started = time.monotonic()
+def test_hanging_resolver_hits_deadline(monkeypatch):
+    """The system resolver can block for 15 s or more."""
+    release = threading.Event()
+    monkeypatch.setattr(socket, "getaddrinfo", lambda *_, **__: release.wait(30))
+    started_at = time.monotonic()
     with pytest.raises(TimeoutError):
         http_get("http://etcd.example:2379", "/debug/vars", None, 0.1)
     assert not connection_refused("http://etcd.example:2379", 0.1)
-    assert time.monotonic() - started < 1
-    answer.set()
+    assert time.monotonic() - started_at < 1
+    release.set()
 
 
-def test_a_message_that_is_too_large_is_an_error():
-    """A member list has some kB; a server that sends megabytes fails the call, and the message is not kept."""
-    row = rpc_pb2.Member(ID=1, name="x" * (connection.MAX_MESSAGE_BYTES + 1))
-    server = stub_voter(0xA, 1, MemberList=rpc_pb2.MemberListResponse(members=[row]))
+def test_oversized_grpc_message_is_rejected():
+    """A real member list is a few kB."""
+    member = rpc_pb2.Member(ID=1, name="x" * (connection.MAX_MESSAGE_BYTES + 1))
+    server = stub_voter(0xA, 1, MemberList=rpc_pb2.MemberListResponse(members=[member]))
     with client(server.url) as etcd, pytest.raises(ClusterUnreachable, match="larger than max"):
         etcd.check_status()
     server.close()
 
 
-def test_a_packed_message_that_is_too_large_is_an_error():
-    """Ten megabytes of one letter travel as some kB, so the limit counts what they become."""
-    row = rpc_pb2.Member(ID=1, name="x" * 10_000_000)
-    server = stub_voter(0xA, 1, MemberList=rpc_pb2.MemberListResponse(members=[row]), compressed=True)
+def test_size_limit_applies_after_decompression():
+    """Ten megabytes of a single letter compress to a few kB."""
+    member = rpc_pb2.Member(ID=1, name="x" * 10_000_000)
+    server = stub_voter(0xA, 1, MemberList=rpc_pb2.MemberListResponse(members=[member]), compressed=True)
     with client(server.url) as etcd, pytest.raises(ClusterUnreachable, match="larger than max"):
         etcd.check_status()
     server.close()
 
 
-@pytest.mark.parametrize("of", ["Status", "MemberList"])
-def test_a_long_answer_is_no_answer(of):
-    """The look of a change is kept by Temporal, which takes two megabytes: one member would end all changes."""
+@pytest.mark.parametrize("method", ["Status", "MemberList"])
+def test_implausibly_large_response_is_rejected(method):
+    """Temporal limits the status check's result to 2 MB, so a single member could otherwise fail every change."""
     header = rpc_pb2.ResponseHeader(cluster_id=0xA, member_id=1)
-    long = {
+    responses = {
         "Status": rpc_pb2.StatusResponse(header=header, version="\x01" * 65_537, leader=1, raftTerm=2),
         "MemberList": rpc_pb2.MemberListResponse(header=header, members=[rpc_pb2.Member(ID=1, name="x" * 65_537)]),
     }
-    server = stub_voter(0xA, 1, **{of: long[of]})
-    with client(server.url) as etcd, pytest.raises(ClusterUnreachable, match="bytes, more than etcd ever sends"):
+    server = stub_voter(0xA, 1, **{method: responses[method]})
+    with client(server.url) as etcd, pytest.raises(ClusterUnreachable, match="implausibly large for etcd"):
         etcd.check_status()
     server.close()
 
 
 @pytest.mark.parametrize(
-    "pieces",
+    "chunks",
     [
-        [HEAD + b"X: " + b"y" * 100_000 + b"\r\n\r\n"],
-        [HEAD, *[b"X: y\r\n"] * 100_000],
-        [HEAD + b"Content-Encoding: gzip\r\nContent-Length: 4\r\n\r\n\x1f\x8b\x08\x00"],
-        [HEAD + b"Content-Length: -5\r\n\r\n{}"],
-        [HEAD + b"Transfer-Encoding: chunked\r\n\r\nffffffffffffffff\r\nx"],
-        [HEAD + b"Content-Length: 100000\r\n\r\n" + b"[" * 100_000],
+        [STATUS_LINE + b"X: " + b"y" * 100_000 + b"\r\n\r\n"],
+        [STATUS_LINE, *[b"X: y\r\n"] * 100_000],
+        [STATUS_LINE + b"Content-Encoding: gzip\r\nContent-Length: 4\r\n\r\n\x1f\x8b\x08\x00"],
+        [STATUS_LINE + b"Content-Length: -5\r\n\r\n{}"],
+        [STATUS_LINE + b"Transfer-Encoding: chunked\r\n\r\nffffffffffffffff\r\nx"],
+        [STATUS_LINE + b"Content-Length: 100000\r\n\r\n" + b"[" * 100_000],
         [b"HTTP/1.1 302 Found\r\nLocation: http://127.0.0.1:1/debug/vars\r\nContent-Length: 0\r\n\r\n"],
     ],
-    ids=["long header", "many headers", "packed", "negative", "endless chunk", "deep", "redirect"],
+    ids=["long header", "many headers", "compressed", "negative length", "huge chunk", "deep JSON", "redirect"],
 )
-def test_a_page_of_another_shape_is_none(pieces):
-    """Such a page is no evidence, and no other error than these comes of it."""
-    liar = Liar(*pieces)
-    started = time.monotonic()
+def test_malformed_debug_vars_yields_no_progress(chunks):
+    """Only OSError and HTTPException may be raised."""
+    server = MaliciousServer(*chunks)
+    started_at = time.monotonic()
     with suppress(OSError, HTTPException):
-        assert read_progress(http_get(f"http://127.0.0.1:{liar.port}", "/debug/vars", None, 1)[1]) == {}
-    assert time.monotonic() - started < 3
-    liar.close()
+        assert read_progress(http_get(f"http://127.0.0.1:{server.port}", "/debug/vars", None, 1)[1]) == {}
+    assert time.monotonic() - started_at < 3
+    server.close()
 
 
-def test_a_look_has_one_deadline(monkeypatch):
-    """Its parts share it: each of them would have its own two seconds, and there is no bound to their number."""
+def test_status_check_has_overall_deadline(monkeypatch):
+    """Per-request timeouts are not enough, because the number of requests is unbounded."""
     release = threading.Event()
     header = rpc_pb2.ResponseHeader(cluster_id=1, member_id=2)
-    rows = [rpc_pb2.Member(ID=2, name="a"), rpc_pb2.Member(ID=3, name="b", clientURLs=["http://127.0.0.1:1"])]
-    answers = {
+    members = [rpc_pb2.Member(ID=2, name="a"), rpc_pb2.Member(ID=3, name="b", clientURLs=["http://127.0.0.1:1"])]
+    responses = {
         "Status": rpc_pb2.StatusResponse(header=header, version="3.6.0", leader=2, raftTerm=2),
-        "MemberList": rpc_pb2.MemberListResponse(header=header, members=rows),
+        "MemberList": rpc_pb2.MemberListResponse(header=header, members=members),
     }
 
     def slow(method, _):
         release.wait(0.6)
-        return answers[method]
+        return responses[method]
 
     server = StubMember(slow)
     monkeypatch.setattr("memberflow.etcd.client.STATUS_CHECK_DEADLINE", 0.5)
     with client(server.url) as etcd:
-        started = time.monotonic()
+        started_at = time.monotonic()
         with pytest.raises(ClusterUnreachable):
             etcd.check_status()
-        assert time.monotonic() - started < 1
+        assert time.monotonic() - started_at < 1
     release.set()
     server.close()
 
 
-def test_a_member_that_left_takes_no_time_from_a_silent_learner(monkeypatch):
-    """Each costs a look a deadline, and a second look tells who has left. No look may fail for that."""
+def test_zombie_and_unresponsive_learner_fit_within_deadline(monkeypatch):
+    """Each of them costs a request timeout, and identifying the zombie takes a second pass."""
     release = threading.Event()
-    gone, new = silent = [StubMember(lambda *_: release.wait(30) and "too late") for _ in range(2)]
+    zombie, new = unresponsive = [StubMember(lambda *_: release.wait(30) and "too late") for _ in range(2)]
     header = rpc_pb2.ResponseHeader(cluster_id=1, member_id=2)
-    rows = [
+    members = [
         rpc_pb2.Member(ID=2, name="a"),
-        rpc_pb2.Member(ID=3, name="gone", clientURLs=[gone.url]),
+        rpc_pb2.Member(ID=3, name="gone", clientURLs=[zombie.url]),
         rpc_pb2.Member(ID=4, name="new", clientURLs=[new.url], isLearner=True),
     ]
-    server = stub_voter(1, 2, MemberList=rpc_pb2.MemberListResponse(header=header, members=rows))
-    log = b'{"match": 1, "state": "StateReplicate"}'
+    server = stub_voter(1, 2, MemberList=rpc_pb2.MemberListResponse(header=header, members=members))
+    progress = b'{"match": 1, "state": "StateReplicate"}'
     monkeypatch.setattr("memberflow.etcd.client.STATUS_CHECK_DEADLINE", 1.25)
     monkeypatch.setattr("memberflow.etcd.status_check.REQUEST_TIMEOUT", 0.5)
     with client(server.url) as etcd:
-        page = b'{"raft.status": {"progress": {"2": %b, "4": %b}}}' % (log, log)
-        monkeypatch.setattr(etcd._rpc, "page", lambda *_: Page(page))
+        debug_vars = b'{"raft.status": {"progress": {"2": %b, "4": %b}}}' % (progress, progress)
+        monkeypatch.setattr(etcd._rpc, "page", lambda *_: Page(debug_vars))
         for _ in range(2):
             assert [m.id for m in etcd.check_status().voters] == ["2"]
     release.set()
-    for each in (server, *silent):
-        each.close()
+    for stub in (server, *unresponsive):
+        stub.close()
 
 
-def test_a_forged_order_leads_to_few_addresses():
-    """An order names URLs at which the cluster may be. Each costs the worker a connection."""
+def test_forged_endpoints_open_few_connections():
+    """An activity's input may list any number of URLs, and each would cost the worker a connection."""
     with client("http://127.0.0.1:1") as etcd:
         with pytest.raises(ClusterUnreachable):
             etcd.pinned_to(

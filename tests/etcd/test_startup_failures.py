@@ -1,4 +1,4 @@
-"""Why a member does not start, on a real member: each mistake with its own evidence."""
+"""Diagnosing why a real new member does not start: each mistake leaves its own evidence."""
 
 from __future__ import annotations
 
@@ -16,45 +16,45 @@ from memberflow.membership.policy import Policy
 from memberflow.membership.verdicts import StepContext
 from support.harness.command import eventually
 
-REFUSED = "connection refused, and the leader gets no answer from it: is etcd running there?"
-FOREIGN = "answers at its peer URL, so it was started without its values or with old data"
+REFUSED = "connection refused), and the leader gets no response from it. Start etcd there"
+FOREIGN = "responds at its peer URL, so it was started with old data or without its member env"
 
 
-def never_started(new, values):
-    """Nothing runs there."""
+def never_started(new, member_env):
+    """Do not start the member."""
 
 
-def started_as_a_new_cluster(new, values):
-    """STATE=new in place of existing."""
-    new.start({**values, "ETCD_INITIAL_CLUSTER_STATE": "new"})
+def started_as_a_new_cluster(new, member_env):
+    """Start the member with ETCD_INITIAL_CLUSTER_STATE=new instead of existing."""
+    new.start({**member_env, "ETCD_INITIAL_CLUSTER_STATE": "new"})
 
 
-def started_with_old_data(new, values):
-    """It was the only member of a cluster of its own."""
-    alone = {"ETCD_INITIAL_CLUSTER": f"{new.name}={new.peer_url}", "ETCD_INITIAL_CLUSTER_STATE": "new"}
-    new.start({**values, **alone})
+def started_with_old_data(new, member_env):
+    """Start the member with the data directory of a single-member cluster."""
+    standalone = {"ETCD_INITIAL_CLUSTER": f"{new.name}={new.peer_url}", "ETCD_INITIAL_CLUSTER_STATE": "new"}
+    new.start({**member_env, **standalone})
     new.wait_until_serving()
     new.stop()
-    new.start(values)
+    new.start(member_env)
 
 
-def started_with_a_wrong_cluster(new, values):
-    """Its own URL alone: etcd ends at once."""
-    new.start({**values, "ETCD_INITIAL_CLUSTER": f"{new.name}={new.peer_url}"})
-    eventually(lambda: new.process.exit_code() is not None, "the end of the member")
+def started_with_wrong_initial_cluster(new, member_env):
+    """Start the member with only itself in ETCD_INITIAL_CLUSTER, which makes etcd exit."""
+    new.start({**member_env, "ETCD_INITIAL_CLUSTER": f"{new.name}={new.peer_url}"})
+    eventually(lambda: new.process.exit_code() is not None, "the member to exit")
 
 
-def test_a_voter_that_never_started(single, etcd_binary, tmp_path):
-    """`etcdctl member add` to a single member takes its quorum. The values that the error names bring it back."""
+def test_unstarted_voter_error_has_member_env_that_restores_quorum(single, etcd_binary, tmp_path):
+    """Running `etcdctl member add` against a single member costs the cluster its quorum."""
     with client(single.client_url) as etcd:
         etcd.check_status()
         new = LocalMember("new", etcd_binary, tmp_path / "new")
         request = rpc_pb2.MemberAddRequest(peerURLs=[new.peer_url], isLearner=False)
         etcd._rpc.send(single.client_url, "MemberAdd", request, 5)
-        with pytest.raises(ClusterUnreachable, match="was added as a voter, and never started") as lost:
+        with pytest.raises(ClusterUnreachable, match="was added as a voter and has never started") as caught:
             etcd.check_status()
-        new.start(dict(value.split("=", 1) for value in lost.value.hint.split() if value.startswith("ETCD_")))
-        assert len(eventually(lambda: try_check_status(etcd), "the quorum to be back").live_voters) == 2
+        new.start(dict(value.split("=", 1) for value in caught.value.hint.split() if value.startswith("ETCD_")))
+        assert len(eventually(lambda: try_check_status(etcd), "quorum to be restored").live_voters) == 2
         new.stop()
 
 
@@ -64,11 +64,11 @@ def test_a_voter_that_never_started(single, etcd_binary, tmp_path):
         (never_started, REFUSED),
         (started_as_a_new_cluster, FOREIGN),
         (started_with_old_data, FOREIGN),
-        (started_with_a_wrong_cluster, REFUSED),
+        (started_with_wrong_initial_cluster, REFUSED),
     ],
 )
-def test_a_mistake(single, etcd_binary, tmp_path, mistake, evidence):
-    """The wait's text says what answers at the peer URL, what the leader sees, and what to check."""
+def test_startup_mistake_is_diagnosed(single, etcd_binary, tmp_path, mistake, evidence):
+    """The wait message reports what responds at the peer URL, what the leader sees, and what to check."""
     new = LocalMember("new", etcd_binary, tmp_path / "new")
     with client(single.client_url) as etcd:
         etcd.check_status()
@@ -77,10 +77,10 @@ def test_a_mistake(single, etcd_binary, tmp_path, mistake, evidence):
         context = StepContext("prod", status.cluster_id, "new", Policy(), (new.peer_url,), added.id)
         mistake(new, build_member_env(status.members, added.id, "new").env())
 
-        def reason():
-            look = etcd.check_status()
-            wait = evaluate_sync(look, context)
-            return evidence in StartupDiagnosis(context, Allow).explain(etcd, look, 15.0, wait).message
+        def is_diagnosed():
+            status = etcd.check_status()
+            wait = evaluate_sync(status, context)
+            return evidence in StartupDiagnosis(context, Allow).explain(etcd, status, 15.0, wait).message
 
-        eventually(reason, f"the evidence: {evidence}")
+        eventually(is_diagnosed, f"the evidence: {evidence}")
     new.stop()

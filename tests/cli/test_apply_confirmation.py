@@ -1,0 +1,105 @@
+"""On a terminal, `apply --prune` asks for confirmation before it removes a member."""
+
+from __future__ import annotations
+
+import pytest
+
+from support.harness.core import LOOSE, follower
+
+PROMPT = "Only 'yes' will be accepted: "
+
+
+@pytest.fixture
+def cluster(harness):
+    """Return a cluster whose policy allows it to shrink."""
+    cluster = harness.cluster()
+    cluster.policy = LOOSE
+    harness.write_clusters_file()
+    return cluster
+
+
+@pytest.fixture
+def unlisted(cluster):
+    """Return the voter that `members_file` omits."""
+    return follower(cluster)
+
+
+@pytest.fixture
+def members_file(cluster, unlisted, tmp_path):
+    path = tmp_path / "members.txt"
+    path.write_text(format_members(member for member in cluster.members if member is not unlisted))
+    return path
+
+
+def format_members(members):
+    return "".join(f"{member.name} {member.peer_url}\n" for member in members)
+
+
+def assert_only_removed(cluster, member):
+    assert {entry.name for entry in cluster.member_list()} == {m.name for m in cluster.members} - {member.name}
+
+
+@pytest.mark.parametrize("from_stdin", [False, True], ids=["file", "stdin"])
+def test_yes_applies_the_plan(cluster, unlisted, members_file, interactive, from_stdin):
+    """If the members are piped in, the reply is read from the controlling terminal."""
+    source, stdin = ("-", members_file.read_text()) if from_stdin else (members_file.name, None)
+    command = interactive("apply", cluster.name, "--from", source, "--prune", stdin=stdin)
+    command.wait_for_text(PROMPT)
+    assert command.terminal.screen.splitlines() == [
+        f"memberflow will make the following changes to {cluster.name}:",
+        "",
+        f"  1. Remove {unlisted.name} ({cluster.id_of(unlisted)})",
+        "",
+        "Plan: 0 members to add, 1 to remove.",
+        "",
+        "Do you want to apply these changes? Removing a member cannot be undone.",
+        PROMPT,
+    ]
+    assert cluster.changes() == []
+    command.terminal.type("yes\n")
+    code, screen = command.wait()
+    assert (code, f"Applied 1 change to {cluster.name}" in screen) == (0, True), screen
+    assert_only_removed(cluster, unlisted)
+
+
+@pytest.mark.parametrize(
+    ("reply", "exit_code", "message"),
+    [
+        ("no\n", 1, "the apply was not confirmed. No changes were made."),
+        ("y\n", 1, "the apply was not confirmed. No changes were made."),
+        ("\x04", 1, "the apply was not confirmed. No changes were made."),
+        ("\x03", 130, "interrupted; nothing was started"),
+    ],
+    ids=["no", "y", "Ctrl-D", "Ctrl-C"],
+)
+def test_any_other_reply_starts_nothing(cluster, members_file, interactive, reply, exit_code, message):
+    command = interactive("apply", cluster.name, "--from", members_file.name, "--prune")
+    command.wait_for_text(PROMPT)
+    command.terminal.type(reply)
+    code, screen = command.wait()
+    assert (code, screen.splitlines()[-1]) == (exit_code, f"Error: {message}"), screen
+    assert (cluster.changes(), list(cluster.harness.executions.running(cluster.name))) == ([], [])
+
+
+def test_yes_option_skips_the_prompt(cluster, unlisted, members_file, interactive):
+    code, screen = interactive("apply", cluster.name, "--from", members_file.name, "--prune", "--yes").wait(30)
+    assert (code, PROMPT in screen) == (0, False), screen
+    assert_only_removed(cluster, unlisted)
+
+
+def test_no_prompt_without_a_terminal(harness, cluster, unlisted, members_file):
+    result = harness.run("apply", cluster.name, "--from", str(members_file), "--prune")
+    assert (result.code, PROMPT in result.stderr) == (0, False), result
+    assert_only_removed(cluster, unlisted)
+
+
+def test_no_prompt_if_nothing_would_be_removed(cluster, interactive, tmp_path):
+    """This holds both for an empty plan and for one that only adds a member."""
+    path, args = tmp_path / "members.txt", ("apply", cluster.name, "--from", "members.txt", "--prune")
+    path.write_text(format_members(cluster.members))
+    code, screen = interactive(*args).wait(30)
+    assert (code, PROMPT in screen, "No changes: " in screen) == (0, False, True), screen
+    new = cluster.new_member()
+    path.write_text(format_members(cluster.members))
+    code, screen = interactive(*args, "--member", new.name).wait(30)
+    assert (code, PROMPT in screen, f"Added {new.name} " in screen) == (0, False, True), screen
