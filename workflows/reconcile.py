@@ -31,8 +31,8 @@ from workflows.run_activity import Abort, uninterruptible
 #: Returns the context manager in which each long wait runs.
 WaitScope = Callable[[], AbstractAsyncContextManager[None]]
 
-# These refusals are rechecked after each of these delays, in seconds, before they become final. Right after an election
-# a healthy member may not follow the new leader yet, and a member that is down may just be restarting.
+# A transient refusal is rechecked after each delay (in seconds) before it becomes final. Right after an election,
+# a healthy member may not be following the new leader yet, and a member that is down may just be restarting.
 _TRANSIENT_REFUSALS = {Failure.QUORUM_AT_RISK, Failure.ORDER_IMPOSSIBLE}
 _RECHECK_DELAYS = (1.0, 2.0, 4.0, 8.0)
 
@@ -43,7 +43,7 @@ _PERMANENT_ERRORS = {*(kind.name for kind in AUTH_ERRORS), NotAllowed.__name__, 
 # the new voter may simply be slow to apply its own promotion.
 _MAX_NOT_LEARNER_ERRORS = 5
 
-# The initial backoff in seconds, by error. It grows by half with each attempt, up to the maximum.
+# The initial backoff in seconds, by error. It grows by 50% with each attempt, up to the maximum.
 _BACKOFF = {"NotSent": 0.5, "LearnerNotReady": 0.5, "MemberNotLearner": 0.8, "Unhealthy": 0.8, "TooManyLearners": 5.0}
 _DEFAULT_BACKOFF, _MAX_BACKOFF = 0.2, 900.0
 # etcd rejects membership changes until the leader has been connected to every member for 5 s (HealthInterval in
@@ -109,7 +109,7 @@ async def _check_after_lost_response(
 
 async def _confirm_lost_response(change: Change, step: Step, member_id: str | None) -> None:
     """
-    Run the same check although the mutation itself has seen the effect, so that the history shows what happened.
+    Check the status even though the mutation has already seen the effect, so that the history shows what happened.
 
     The step is complete whatever this check finds, so a failure is only a warning.
     """
@@ -141,12 +141,12 @@ async def _back_off(change: Change, step: Step, result: MutationResult, while_wa
     change.retry_counts[error] += 1
     if error == Kind.MemberNotLearner.name and change.retry_counts[error] >= _MAX_NOT_LEARNER_ERRORS:
         message = "etcd lists the new member as a voter, but raft still treats it as a learner (etcd#21694)"
-        hint = "upgrade etcd to 3.5.31, 3.6.12 or later, then join the member again"
+        hint = "upgrade etcd to 3.5.31, 3.6.12 or later, then run the join again"
         raise Abort(Reason(message, hint, Failure.SPLIT_VIEW))
     events = workflow.info().get_current_history_length()
     if events > _MAX_HISTORY_EVENTS and change.deadline is not None:  # a rollback never gives up
         message = f"the change made too many attempts ({events} events in its history)"
-        hint = "check why the last attempts failed in Temporal's UI, then run the same command again"
+        hint = "check the Temporal UI to see why the last attempts failed, then run the same command again"
         raise Abort(Reason(message, hint, Failure.TOO_MANY_ATTEMPTS))
 
     is_unhealthy = error == Kind.Unhealthy.name
@@ -164,8 +164,8 @@ async def verify(change: Change, step: Step, member_id: str | None, warning: Rea
     """
     Wait for a limited time until every member confirms the effect of `step`, and return whether they all did.
 
-    Raises Abort if a member contradicts the effect. A member that does not respond only causes a warning, whose
-    wording `warning` overrides. The effect cannot be undone, so cancellation does not interrupt this.
+    Raises Abort if a member contradicts the effect. A member that does not respond only causes a warning; pass
+    `warning` to override its text. The effect cannot be undone, so cancellation does not interrupt the wait.
     """
     verdict = change.last_check.confirmed if change.last_check.step == step.activity else None
     if not isinstance(verdict, Done):
@@ -186,7 +186,7 @@ async def verify(change: Change, step: Step, member_id: str | None, warning: Rea
 
 async def disarm_nospace_alarm(change: Change, member_id: str | None) -> None:
     """
-    Disarm the NOSPACE alarm of a removed member, if it raised one. etcd would keep it and reject all writes.
+    Disarm the NOSPACE alarm of a removed member, if any. Otherwise, etcd keeps the alarm and rejects all writes.
 
     The removal is already complete, so this cannot be cancelled, and a failure is only a warning.
     """

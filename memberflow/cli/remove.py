@@ -36,10 +36,10 @@ def remove(
     json: Json = False,
 ) -> None:
     """
-    Remove a member, moving leadership away from it first.
+    Remove a member, transferring leadership first if it is the leader.
 
-    The removal is refused if it would violate the cluster's policy. Repeating a removal succeeds for as long as
-    Temporal retains the first one; in scripts, use --ignore-missing. A removed member cannot rejoin with its old data
+    The removal is refused if it would violate the cluster's policy. Re-running a completed removal succeeds only while
+    Temporal retains its history, so use --ignore-missing in scripts. A removed member cannot rejoin with its old data
     directory.
     """
     from memberflow.cli.dry_run import dry_run_change

@@ -80,7 +80,8 @@ async def connect_to_temporal() -> tuple[Client, Settings]:
     from memberflow.settings import read_settings
 
     settings = read_settings()
-    async with spinner(f"Connecting to Temporal at {settings.address}"):
+    server = "the local Temporal dev server" if settings.is_local_temporal else f"Temporal at {settings.address}"
+    async with spinner(f"Connecting to {server}"):
         client = await connect(settings)
     if settings.is_local_temporal:  # the server and worker may have been started just now
         await _wait_for_worker(client, settings)
