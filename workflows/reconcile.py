@@ -39,8 +39,8 @@ _RECHECK_DELAYS = (1.0, 2.0, 4.0, 8.0)
 # Retrying cannot help if etcd denies access, the clusters file forbids the change, or the name has been reused.
 _PERMANENT_ERRORS = {*(kind.name for kind in AUTH_ERRORS), NotAllowed.__name__, NameReused.__name__}
 
-# If etcd rejects this many promotions with MemberNotLearner, its member list and raft disagree permanently. Until then,
-# the new voter may simply be slow to apply its own promotion.
+# After this many MemberNotLearner errors, etcd's member list and raft are assumed to disagree permanently. Before
+# that, the new voter may simply be slow to apply its own promotion.
 _MAX_NOT_LEARNER_ERRORS = 5
 
 # The initial backoff in seconds, by error. It grows by 50% with each attempt, up to the maximum.
@@ -98,7 +98,7 @@ async def reconcile(change: Change, step: Step, member_id: str | None, while_wai
 async def _check_after_lost_response(
     change: Change, step: Step, member_id: str | None, options: workflow.ActivityConfig = STATUS_CHECK
 ) -> StatusCheckResult:
-    """Find out whether a request without a definite response took effect. This check guards every such retry."""
+    """Find out whether a request with a lost or ambiguous response took effect. Always runs before it is retried."""
     summary = f"No response to {step.rpc}: checking whether {step.effect.format(change.member_name(member_id))}"
     check = await change.check_status(step, member_id, summary, options)
     if isinstance(check.verdict, Done):
@@ -111,7 +111,7 @@ async def _confirm_lost_response(change: Change, step: Step, member_id: str | No
     """
     Check the status even though the mutation has already seen the effect, so that the history shows what happened.
 
-    The step is complete whatever this check finds, so a failure is only a warning.
+    The step is complete regardless of what this check finds, so a failure is only a warning.
     """
     observed = change.last_check
     try:
@@ -162,9 +162,9 @@ async def _back_off(change: Change, step: Step, result: MutationResult, while_wa
 
 async def verify(change: Change, step: Step, member_id: str | None, warning: Reason | None = None) -> bool:
     """
-    Wait for a limited time until every member confirms the effect of `step`, and return whether they all did.
+    Wait, with a timeout, for every member to confirm the effect of `step`, and return whether they all did.
 
-    Raises Abort if a member contradicts the effect. A member that does not respond only causes a warning; pass
+    Raises Abort if a member contradicts the effect. An unresponsive member causes only a warning; pass
     `warning` to override its text. The effect cannot be undone, so cancellation does not interrupt the wait.
     """
     verdict = change.last_check.confirmed if change.last_check.step == step.activity else None

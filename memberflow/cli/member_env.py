@@ -81,7 +81,7 @@ class MemberEnvWriter:
         source = self.files.get(name, f"`memberflow env {cluster} {name}`")
         flags = "".join(f" and `{flag}`" for flag in _required_flags(change))
         hint = (
-            f"start etcd on the new machine with the variables from {source}{flags}, then follow its progress: "
+            f"start etcd on the new machine with the variables from {source}{flags}, then watch the change: "
             f"`memberflow watch {cluster} {name}`"
         )
         return outcome_so_far(change, "added").model_copy(update={"hint": hint, "reason": None, "wait_code": None})

@@ -38,9 +38,9 @@ def remove(
     """
     Remove a member, transferring leadership first if it is the leader.
 
-    The removal is refused if it would violate the cluster's policy. Re-running a completed removal succeeds only while
-    Temporal retains its history, so use --ignore-missing in scripts. A removed member cannot rejoin with its old data
-    directory.
+    The removal is refused if it would violate the cluster's policy. In scripts, use --ignore-missing: without it,
+    re-running a completed removal fails once Temporal has deleted its history. A removed member cannot rejoin with its
+    old data directory.
     """
     from memberflow.cli.dry_run import dry_run_change
     from memberflow.cli.run_change import run_change

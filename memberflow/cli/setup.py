@@ -32,7 +32,7 @@ def setup(cluster: NewCluster, output: Output = None, json: Json = False) -> Non
 
     Endpoints and certificates are taken from etcdctl's environment variables (ETCDCTL_ENDPOINTS or
     ETCDCTL_DISCOVERY_SRV, ETCDCTL_CACERT, ETCDCTL_CERT, ETCDCTL_KEY, ETCDCTL_USER), or else from the kube-apiserver
-    manifest on this machine. If the cluster is already in the file, it is only verified.
+    manifest on this machine. If the cluster is already in the file, the command only verifies the connection.
     """
     from memberflow.cli.session import local_temporal
 
@@ -54,7 +54,7 @@ def setup(cluster: NewCluster, output: Output = None, json: Json = False) -> Non
         if error.code != UNAVAILABLE:  # without a worker, there is no evidence that the entry is wrong
             entry.restore()
             result = f"cannot set up {cluster}"
-        hint = error.hint or f"check {entry.detected.source} and the name {cluster}, then run the command again"
+        hint = error.hint or f"check {entry.detected.source} and the cluster name, then run the command again"
         # The default hint of this error refers to the entry that was just removed. Keep a more specific one.
         if error.reason_code == ClusterUnreachable.__name__ and error.hint in ("", ClusterUnreachable.hint):
             hint = f"check the endpoints and certificates in {entry.detected.source}, and that the cluster has quorum"
@@ -205,7 +205,7 @@ async def _verify(entry: ClusterEntry) -> int:
 
 
 def _check_endpoints(cluster: str, endpoints: tuple[str, ...], status: ClusterStatus) -> None:
-    """Raise CommandError if the cluster was reached only through URLs from an earlier change: it may be another one."""
+    """Raise CommandError if only URLs from an earlier change responded: they may belong to a different cluster."""
     from memberflow.client.errors import FAILED
     from memberflow.membership.checks import endpoints_for
 
@@ -225,6 +225,6 @@ def _print_result(entry: ClusterEntry, inspection: Inspection) -> None:
     if entry.detected:
         print_stdout(f"Added {entry.cluster} to {entry.file}, using {entry.detected.source}.")
     else:
-        print_stdout(f"{entry.cluster} is already in {entry.file}. To regenerate its entry, delete it first.")
+        print_stdout(f"{entry.cluster} is already in {entry.file}. To regenerate it, delete its entry first.")
     print_stdout(f"Cluster {entry.cluster}: {summarize_health(inspection.status)}")
     print_warnings(cluster_warnings(inspection))
