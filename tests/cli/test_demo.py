@@ -130,7 +130,8 @@ def test_demo_promotes_once_despite_lost_response(demo):
     expected |= {"promote_calls": 1, "responses_lost": 1, "promote_failures": 0, "verified": True}
     assert expected == {key: outcome[key] for key in expected}
     assert outcome["attempts"]["promote"] == 1
-    assert re.sub(r"(?<=:)\d{4,5}|(?<=\()[\d.]+s(?=\))", "N", without_sync_details(result.stderr)) == STORY
+    story = re.sub(r"(?m)^(Connecting to the local Temporal dev server|Waiting for a worker) …\n", "", result.stderr)
+    assert re.sub(r"(?<=:)\d{4,5}|(?<=\()[\d.]+s(?=\))", "N", without_sync_details(story)) == STORY
     assert instance.processes() == {}
 
 
