@@ -38,7 +38,7 @@ from memberflow.messages.requests import REQUESTS, ChangeRequest
 
 _CHANGE_WORKFLOWS = frozenset(WORKFLOW_TYPES.values())
 _APPLY_WORKFLOWS = frozenset({APPLY_TYPE})
-_READ_ONLY_WORKFLOWS = frozenset({"PlanChange", "PlanApply", "InspectCluster", "ListClusters"})
+_READ_ONLY_WORKFLOWS = frozenset({"PlanChange", "PlanApply", "InspectCluster", "ProbeCluster", "ListClusters"})
 
 #: For each activity type, the workflow types that may schedule it.
 ALLOWED_CALLERS: Mapping[str, frozenset[str]] = {
@@ -47,6 +47,7 @@ ALLOWED_CALLERS: Mapping[str, frozenset[str]] = {
     **dict.fromkeys(
         ("wait_for_cluster", "wait_for_sync", "wait_for_verification", "wait_for_in_doubt_requests"), _CHANGE_WORKFLOWS
     ),
+    "probe_cluster": frozenset({"ProbeCluster"}),
     "holder_closed_normally": frozenset({"ClusterLock"}),
     "wait_until_closed": _APPLY_WORKFLOWS,
     "run_preflight": _CHANGE_WORKFLOWS | {"PlanChange"},
@@ -159,14 +160,17 @@ class Authorizer:
             self._require_allowed(step_input.cluster, RequestedChange(operation, peer_urls, context.force))
         return replace(step_input, step=info.activity_type, context=context)
 
-    def verify_old_member(self, status: ClusterStatus, member_id: str) -> None:
+    def verify_old_member(self, status: ClusterStatus, context: StepContext) -> None:
         """
-        Raise NameReused unless the old member in the change's request resolves to exactly `member_id` in `status`.
+        Raise NameReused unless the old member in the change's request resolves to exactly the context's member.
 
         The workflow got that ID from an earlier status check, whose result any client with write access to the
-        namespace could have forged.
+        namespace could have forged. Raises UntrustedCaller if the context has dropped the request's `only_if_down`.
         """
-        name_or_id = self._temporal.call(_fetch_request(self._temporal.client)).leaving
+        request = self._temporal.call(_fetch_request(self._temporal.client))
+        if request.requires_down and not context.only_if_down:
+            raise UntrustedCaller("the request has only_if_down, but the activity's input does not")
+        name_or_id, member_id = request.leaving, context.member_id
         matches = find_members(status, name_or_id)
         if [member.id for member in matches] != [member_id]:
             labels = " and ".join(member.label for member in matches) or "no member"

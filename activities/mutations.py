@@ -91,7 +91,7 @@ class Mutations:
             if (not_ready := _reason_not_ready(step.evaluate(status, step_input.context))) is not None:
                 return not_sent(not_ready)
             if step.targets_old_member:
-                self._authorizer.verify_old_member(status, step_input.context.member_id)
+                self._authorizer.verify_old_member(status, step_input.context)
             # This also heartbeats the recipient's ID. Temporal keeps the last heartbeat, so the workflow knows which
             # member received the request even if this worker dies while it is in flight.
             abort_reason, lock_lost = self._temporal.call(

@@ -11,7 +11,7 @@ from temporalio import activity
 from activities.clusters_file import ClusterConfig, Clusters
 from activities.failures import as_application_errors
 from activities.heartbeat import heartbeating
-from activities.past_changes import connect_with_fallback
+from activities.past_changes import connect_with_fallback, last_successful_outcome
 from activities.temporal_client import TemporalClient
 from memberflow.client.changes import read_lock
 from memberflow.membership.checks import (
@@ -23,7 +23,7 @@ from memberflow.membership.checks import (
     warnings,
 )
 from memberflow.membership.codes import Code
-from memberflow.membership.errors import InvalidConfiguration, MemberflowError, WrongCluster
+from memberflow.membership.errors import ClusterUnreachable, InvalidConfiguration, MemberflowError, WrongCluster
 from memberflow.membership.etcd import Etcd
 from memberflow.membership.etcd_errors import AUTH_ERRORS, EtcdError, has_kind
 from memberflow.membership.model import ClusterStatus
@@ -39,7 +39,7 @@ from memberflow.membership.verdicts import (
     hint_for_foreign_learner,
 )
 from memberflow.messages.activity_io import InspectInput, StatusCheckResult, StepInput
-from memberflow.messages.inspection import Inspection, Reachability
+from memberflow.messages.inspection import Inspection, Probe, Reachability
 from memberflow.messages.lock import LockState
 
 # A change or an apply is refused if its first status check keeps failing for this long. An operator may be waiting.
@@ -116,6 +116,23 @@ class StatusChecks:
             endpoint_checks = check_configured_endpoints(status, self._clusters.endpoints(cluster))
             checks = (*check_peer_connectivity(peer_status), *check_zombies(status), *endpoint_checks)
             return Inspection(cluster, status, lock, (*warnings(checks), *learner_warnings))
+
+    @activity.defn(no_thread_cancel_exception=True)
+    def probe_cluster(self, inspect_input: InspectInput) -> Probe:
+        """Return the cluster's status and policy. An unreachable cluster is a result here, not an error."""
+        cluster, temporal = inspect_input.cluster, self._temporal
+        with as_application_errors(), heartbeating():
+            policy = self._clusters.policy(cluster)
+            try:
+                _, status = connect_with_fallback(cluster, self._clusters, temporal, lambda etcd: etcd.check_status())
+            except ClusterUnreachable as error:
+                may_be_new = (
+                    error.is_silent
+                    and not self._clusters.cluster_id(cluster)
+                    and not temporal.call_or_default(last_successful_outcome(temporal.client, cluster), None)
+                )
+                return Probe(policy, problem=error.reason, may_be_new=may_be_new)
+            return Probe(policy, status)
 
     @activity.defn(no_thread_cancel_exception=True)
     def check_access(self, inspect_input: InspectInput) -> Refuse | None:

@@ -1,4 +1,4 @@
-"""Read-only workflows behind `--dry-run`, `status` and `doctor`. They run on workers that can reach the cluster."""
+"""Read-only workflows behind `--dry-run`, `status`, `doctor` and `exec`. They run on workers near the cluster."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from memberflow.membership.verdicts import Wait
 from memberflow.messages.activity_io import InspectInput, PreflightInput, PreflightResult
 from memberflow.messages.apply import ApplyPlan, ApplyRequest, CompareInput
 from memberflow.messages.ids import describe_change
-from memberflow.messages.inspection import ClusterList, CredentialFindings, Inspection, Reachability
+from memberflow.messages.inspection import ClusterList, CredentialFindings, Inspection, Probe, Reachability
 from memberflow.messages.lock import LockState
 from memberflow.messages.requests import InspectRequest, Plan, PlanRequest
 from workflows.activity_options import CONFIG_READ, DRY_RUN, INSPECTION
@@ -67,6 +67,17 @@ class InspectCluster:
         queue = await _task_queue_of(cluster)
         inspection, credentials = await asyncio.gather(_inspect(cluster, queue), _check_credentials(cluster, queue))
         return replace(inspection, warnings=(*credentials.warnings, *inspection.warnings))
+
+
+@workflow.defn
+class ProbeCluster:
+    """Run one status check and nothing else. It is cheap enough for `memberflow exec` to poll."""
+
+    @workflow.run
+    async def run(self, argument: RawValue = NO_ARGUMENT) -> Probe:
+        cluster = parse_argument(InspectRequest, argument).cluster
+        queue, summary = await _task_queue_of(cluster), f"Check the status of {cluster}"
+        return await run_activity(StatusChecks.probe_cluster, InspectInput(cluster), INSPECTION, summary, queue)
 
 
 @workflow.defn

@@ -57,8 +57,8 @@ def env(
     """
     Print the ETCD_* variables for a new member's first start.
 
-    Exits with code 1 if the member has not been added or the join was rolled back, so that a boot script never starts
-    etcd with stale variables.
+    Exits with code 1 if the member has not been added, if the join was rolled back, or if the member has already had
+    data and is down, so that a boot script never starts etcd with stale variables.
     """
     run(_env(cluster, name, operation, env_file), json=json, output=output)
 
@@ -70,6 +70,7 @@ async def _env(cluster: str, name: str, operation: str | None, file: Path | None
     from memberflow.client.change_status import read_change_status, read_member_env
     from memberflow.client.changes import find_change
     from memberflow.client.errors import DONE, FAILED, CommandError
+    from memberflow.client.new_member import check_member_env, member_env_source, open_change_adding
     from memberflow.client.start import verify_workflow_identity
     from memberflow.messages.ids import describe_change
 
@@ -77,11 +78,15 @@ async def _env(cluster: str, name: str, operation: str | None, file: Path | None
         check_writable(file)
     client, settings = await connect_to_temporal()
     async with spinner(f"Looking up the change for {name}"):
-        run = await find_change(client, cluster, name, operation, operations=("join", "replace"))
-        verify_workflow_identity(run, settings)
-        status = await read_change_status(client, client.get_workflow_handle(run.workflow_id))
-        member_env = await read_member_env(client, status)
-    change = describe_change(run.workflow_id)
+        status = None if operation else await open_change_adding(client, settings, cluster, name)
+        if status is None:
+            run = await find_change(client, cluster, name, operation, operations=("join", "replace"))
+            verify_workflow_identity(run, settings)
+            status = await read_change_status(client, client.get_workflow_handle(run.workflow_id))
+        status = await member_env_source(client, status)
+        if member_env := await read_member_env(client, status):
+            await check_member_env(client, settings, status)
+    change = describe_change(status.run.workflow_id)
     if status.end and status.end.outcome == "refused":
         message = f"no member env is available, because {change} was refused: {status.end.failure_reason}"
         hint = f"check the members: `memberflow status {cluster}`"

@@ -11,11 +11,13 @@ from temporalio.client import Client
 from memberflow.cli.terminal import print_stderr
 from memberflow.client.change_status import ChangeStatus, outcome_so_far, read_member_env
 from memberflow.client.errors import FAILED, UNAVAILABLE, USAGE, CommandError
+from memberflow.client.new_member import check_member_env, member_env_source
 from memberflow.local.files import write_atomically
 from memberflow.membership.model import MemberEnv
 from memberflow.messages.ids import parse_change_id
 from memberflow.messages.outcomes import Outcome
 from memberflow.messages.views import ChangeView
+from memberflow.settings import read_settings
 
 
 @dataclass
@@ -30,6 +32,10 @@ class MemberEnvWriter:
     _announced: set[str] = field(default_factory=set)
     #: The change's view when the member env was last queried. The query is repeated when the view changes.
     _queried_view: ChangeView | None = None
+    #: Whether the change was already running, in which case its learner may have started and lost its log since.
+    is_attached: bool = False
+    #: The change that issues the member env, as of the last update.
+    _source: ChangeStatus | None = None
 
     def __post_init__(self) -> None:
         """Raise CommandError with USAGE if any of the files is not writable."""
@@ -42,7 +48,7 @@ class MemberEnvWriter:
 
         Return instructions for starting the member the first time that the change waits for it, and None otherwise.
         """
-        change = status.current_change or status
+        change = self._source = await member_env_source(client, status.current_change or status)
         cluster, _, name = parse_change_id(change.run.workflow_id)
         if name in self.files and (change.end or (change.has_added and change.view is not self._queried_view)):
             self._queried_view = change.view
@@ -59,6 +65,9 @@ class MemberEnvWriter:
         cluster, _, name = parse_change_id(change.run.workflow_id)
         try:
             member_env = await read_member_env(client, change)
+            is_own_learner = not self.is_attached and change.view is not None and "add" in change.view.attempts
+            if member_env and not (change.end or is_own_learner or self.files[name].exists()):
+                await check_member_env(client, read_settings(), change)
         except CommandError as error:
             if error.code == UNAVAILABLE:
                 self._queried_view = None  # retry at the next poll
@@ -70,13 +79,13 @@ class MemberEnvWriter:
 
     def is_added(self, status: ChangeStatus, name: str) -> bool:
         """Return whether the named member can be started: it has been added, and its env file, if any, is written."""
-        change = status.current_change or status
+        change = self._source or status
         is_joining = parse_change_id(change.run.workflow_id)[2] == name
         return is_joining and change.has_added and (name in self.written or name not in self.files)
 
     def added_outcome(self, status: ChangeStatus, name: str) -> Outcome:
         """Return the `added` outcome, for a caller that waits only until the member can be started."""
-        change = status.current_change or status
+        change = self._source or status
         cluster = parse_change_id(change.run.workflow_id)[0]
         source = self.files.get(name, f"`memberflow env {cluster} {name}`")
         flags = "".join(f" and `{flag}`" for flag in _required_flags(change))

@@ -27,12 +27,13 @@ from memberflow.cli.terminal import (
 from memberflow.client.change_status import ChangeStatus, outcome_so_far, read_change_status
 from memberflow.client.errors import DONE, STILL_RUNNING, UNAVAILABLE, USAGE, CommandError
 from memberflow.client.follow import TemporalUnavailable, follow
+from memberflow.client.new_member import check_existing_voter
 from memberflow.client.outcomes import exit_code
 from memberflow.client.runs import Handle
 from memberflow.client.start import start
 from memberflow.messages.apply import ApplyRequest
 from memberflow.messages.ids import describe_change, parse_change_id
-from memberflow.messages.outcomes import Outcome
+from memberflow.messages.outcomes import SUCCESSES, Outcome
 from memberflow.messages.requests import ChangeRequest
 from memberflow.settings import Settings
 
@@ -97,6 +98,7 @@ async def start_and_follow(
     invocation.start_state = StartState.IN_DOUBT
     async with spinner("Submitting the request"):
         handle, attached = await start(client, settings, request)
+    env_writer.is_attached = attached
     if no_wait:
         return print_outcome(_pending_outcome(await read_change_status(client, handle)), DONE)
 
@@ -110,6 +112,9 @@ async def start_and_follow(
     if status and until_added and is_added(status):
         return print_outcome(env_writer.added_outcome(status, until_added), DONE, omit=display.printed_warnings)
     if status and status.end and status.end.verified is False:
+        end = status.end
+        if (file := env_writer.files.get(end.member)) and end.outcome in SUCCESSES and not file.exists():
+            await check_existing_voter(client, settings, end.cluster, end.member, end.member_id or "")
         env_writer.warn_unwritten()
     has_unwritten_files = env_writer.files.keys() - env_writer.written.keys()
     return print_result(status, attach_command if has_unwritten_files else None, omit=display.printed_warnings)

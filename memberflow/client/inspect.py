@@ -27,7 +27,7 @@ from memberflow.settings import Settings
 if TYPE_CHECKING:
     from pydantic import BaseModel
 
-    from memberflow.messages.inspection import Inspection
+    from memberflow.messages.inspection import Inspection, Probe
 
 ResultT = TypeVar("ResultT")
 
@@ -75,6 +75,13 @@ async def inspect(client: Client, settings: Settings, cluster: str) -> Inspectio
     """Have a worker run a status check on a cluster. Raises CommandError if that fails."""
     request = {"cluster": cluster}
     return await run_inspection(client, settings, "InspectCluster", _load_inspection_type, request, cluster=cluster)
+
+
+async def probe(client: Client, settings: Settings, cluster: str) -> Probe:
+    """Have a worker run a bare status check. Raises CommandError if it cannot, but not for an unreachable cluster."""
+    from memberflow.messages.inspection import Probe
+
+    return await run_inspection(client, settings, "ProbeCluster", lambda: Probe, {"cluster": cluster}, cluster=cluster)
 
 
 async def require_known_cluster(client: Client, settings: Settings, cluster: str) -> None:

@@ -134,6 +134,19 @@ class Code(StrEnum):
     #: The NOSPACE alarm of a removed member was disarmed.
     ALARM_DISARMED = "AlarmDisarmed"
 
+    # ---- Starting a member with `memberflow exec` ----
+
+    #: Temporal is unreachable, or rejects the request.
+    TEMPORAL_UNAVAILABLE = "TemporalUnavailable"
+    #: No member responds, and nothing shows that the cluster has ever existed. This is a first boot or an outage.
+    NO_MEMBER_RESPONDS = "NoMemberResponds"
+    #: This machine has no data, but a member with its peer URL is running.
+    POSSIBLE_CLONE = "PossibleClone"
+    #: A member with this machine's peer URL was running, and has not yet been down for `start_timeout`.
+    CLONE_GRACE_PERIOD = "CloneGracePeriod"
+    #: It is unclear which member this machine is, or it is a permanent learner.
+    IDENTITY_UNCLEAR = "IdentityUnclear"
+
     # ---- Configuration ----
 
     #: The `endpoints` in the clusters file are out of date, or will be after this change.

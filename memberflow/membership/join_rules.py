@@ -14,7 +14,7 @@ from memberflow.membership.failure_tolerance import (
 )
 from memberflow.membership.failures import Failure
 from memberflow.membership.model import ClusterStatus, Member, Phase
-from memberflow.membership.names import host_port_of, is_loopback, is_same_host
+from memberflow.membership.names import host_port_of, is_loopback, is_same_host, try_parse_url
 from memberflow.membership.verdicts import (
     Done,
     Ready,
@@ -29,6 +29,7 @@ from memberflow.membership.verdicts import (
     quorum,
     refuse_promoted_learner,
     refuse_zombie,
+    replace_command,
     unhealthy_voters_code,
     wait_if_unstable,
 )
@@ -70,7 +71,8 @@ def evaluate_add(status: ClusterStatus, context: StepContext) -> Verdict:
         shared_urls = sorted(set(conflicting[0].peer_urls) & set(context.peer_urls))
         return Refuse(
             f"peer URL {', '.join(shared_urls)} is already used by {conflicting[0].label}",
-            "give the new member its own peer URL. If you reinstalled that machine, use `memberflow replace` instead",
+            "give the new member its own peer URL. If you reinstalled that machine, replace the member: "
+            f"`{replace_command(context.cluster, conflicting[0].id, context.name, context.peer_urls)}`",
             Failure.PEER_URL_CONFLICT,
         )
     if existing:
@@ -85,7 +87,7 @@ def evaluate_add(status: ClusterStatus, context: StepContext) -> Verdict:
             return Refuse(
                 f"the name {context.name} is already used by {member.label} at {', '.join(member.peer_urls)}",
                 "if you mean that member, give its peer URL exactly as etcd lists it. Otherwise choose another name, "
-                f"or replace it: `memberflow replace {context.cluster} {member.id} {context.name} --peer-url URL`",
+                f"or replace it: `{replace_command(context.cluster, member.id, context.name, context.peer_urls)}`",
                 Failure.NAME_CONFLICT,
             )
     return evaluate_supported(status) or _evaluate_add_readiness(status, context)
@@ -253,6 +255,44 @@ def sync_phase(status: ClusterStatus, member: Member) -> Phase:
     if member_status is None and not member.name and (progress is None or progress.match == 0):
         return "not started"
     return "replicating" if progress or member_status else "unknown"
+
+
+def has_never_started(status: ClusterStatus, member: Member) -> bool:
+    """
+    Return whether a member has never received anything, so that it may start with an empty data directory.
+
+    Any other member would panic (`tocommit(160) is out of range`), because the leader remembers its log position. A
+    new member's progress can briefly be StateSnapshot before it has ever responded, so the state proves nothing.
+    """
+    progress = status.progress.get(member.id)
+    return not member.name and member.id not in status.statuses and (progress is None or progress.match == 0)
+
+
+def evaluate_member_env(
+    cluster: str, status: ClusterStatus, member_id: str, name: str, *, is_change_open: bool
+) -> Refuse | None:
+    """
+    Refuse the member env of a member that has had a log and is down, or that has been removed since.
+
+    memberflow cannot tell a lost disk from a stopped etcd, but a member that still has its data needs no member env.
+    """
+    member = status.member(member_id)
+    if member is None:
+        message = f"{name} ({member_id}) is no longer a member of {cluster}"
+        return Refuse(message, "run the join or replacement again to get a new member env", Failure.MEMBER_NOT_FOUND)
+    progress = status.progress.get(member.id)
+    is_replicating = member.is_learner and progress is not None and progress.state != "StateProbe"
+    if has_never_started(status, member) or is_replicating or member.id in (*status.statuses, *status.up_via_leader):
+        return None
+    command = f"`{replace_command(cluster, member.id, name, filter(try_parse_url, member.peer_urls))}`"
+    if not member.is_learner:
+        state = "does not respond" if member.id in status.unknown_voters else "is down"
+        message = f"{name} is already a voter and {state}"
+    else:
+        message = f"{name} has already received data as a learner, and is down"
+        if is_change_open:
+            command = f"`memberflow cancel {cluster} {name}` and then the same join or replacement again"
+    return Refuse(message, f"start it, or, if its data is lost, run {command}", Failure.ALREADY_STARTED)
 
 
 def evaluate_promote(status: ClusterStatus, context: StepContext) -> Verdict:

@@ -22,6 +22,7 @@ from memberflow.membership.verdicts import (
     hint_for_down_voters,
     refuse_promoted_learner,
     refuse_zombie,
+    replace_command,
     wait_if_unstable,
 )
 
@@ -35,11 +36,39 @@ def evaluate_removal(status: ClusterStatus, context: StepContext) -> Verdict:
         return refuse_zombie(target)
     if context.is_learner and not target.is_learner:
         return refuse_promoted_learner(target)
+    if context.only_if_down and (blocked := evaluate_only_if_down(status, target)):
+        return blocked
     if not target.is_learner and (refusal := _evaluate_voter_removal(status, target, context)):
         return refusal
     if status.leader == target.id:
         return Refuse(f"{target.label} is the leader, so leadership must be moved first", code=Failure.STILL_LEADER)
     return wait_if_unstable(status) or Ready()
+
+
+def may_be_running(status: ClusterStatus, member: Member) -> bool:
+    """
+    Return False only if the member does not respond and the leader shows that it is down.
+
+    A member that responds counts as running however unhealthy it is: stalled, partitioned or diverged. The leader is
+    not asked to prove that a learner is up, so a learner is down once the leader has fallen back to probing it.
+    """
+    if member.id in status.statuses or status.leader in ("", member.id):
+        return True
+    if not member.is_learner:
+        return member.id in status.up_via_leader or member.id in status.unknown_voters
+    progress = status.progress.get(member.id)
+    return progress is None or progress.state != "StateProbe"
+
+
+def evaluate_only_if_down(status: ClusterStatus, target: Member) -> Wait | Refuse | None:
+    """Refuse to remove a member that may be running. Without a leader that cannot be determined, so wait for one."""
+    if not may_be_running(status, target):
+        return None
+    if target.id not in status.statuses and (wait := wait_if_unstable(status)):
+        return wait
+    state = "is running" if target.id in (*status.statuses, *status.up_via_leader) else "may still be running"
+    message = f"{target.label} {state}, and the request is to replace it only if it is down"
+    return Refuse(message, "stop the old member first, or omit --only-if-down", Failure.MEMBER_NOT_DOWN)
 
 
 def _evaluate_voter_removal(status: ClusterStatus, target: Member, context: StepContext) -> Refuse | None:
@@ -54,20 +83,20 @@ def _evaluate_voter_removal(status: ClusterStatus, target: Member, context: Step
             "remove the corrupt member first, or use --force to skip this check",
             Failure.CORRUPT_ALARM,
         )
-    may_be_running = target not in status.down_voters
+    is_up = target not in status.down_voters
     violates_min_voters = remaining < min_voters and not context.force
     # A replacement ends with as many voters as it started with.
     is_replaced = context.is_replacement_pending or status.votes(context.successor)
     if violates_min_voters and not is_replaced:
         # Suggest a join only if the member is running, because etcd may reject MemberAdd while a voter is down.
-        join_hint = ", or add another member first" if may_be_running else ""
+        join_hint = ", or add another member first" if is_up else ""
         return Refuse(
             f"cannot remove {name}: {format_voter_count(remaining)} would remain, and min_voters is {min_voters}",
-            f"replace it instead with `memberflow replace {context.cluster} {name} NAME --peer-url URL`{join_hint}. "
+            f"replace it instead with `{replace_command(context.cluster, target.id)}`{join_hint}. "
             f"To skip this check, run `memberflow remove {context.cluster} {name} --force`",
             Failure.TOO_FEW_VOTERS,
         )
-    if violates_min_voters and context.is_replacement_pending and may_be_running:
+    if violates_min_voters and context.is_replacement_pending and is_up:
         state = "may still be running" if target.id in status.unknown_voters else "is still running"
         add_first_hint = "" if target.id in corrupt else ", or give the new member its own name and peer URLs"
         return Refuse(

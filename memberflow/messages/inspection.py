@@ -1,10 +1,11 @@
-"""The results behind `memberflow status` and `memberflow doctor`."""
+"""The results behind `memberflow status`, `doctor`, `env` and `exec`."""
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from memberflow.membership.model import ClusterStatus
+from memberflow.membership.policy import Policy
 from memberflow.membership.reason import Reason
 from memberflow.messages.lock import LockState
 
@@ -18,6 +19,19 @@ class Inspection:
     lock: LockState
     #: Warnings about certificates and the configured endpoints.
     warnings: tuple[Reason, ...] = ()
+
+
+@dataclass(frozen=True)
+class Probe:
+    """The result of a single status check, for a caller that has to decide how a member may start."""
+
+    policy: Policy
+    #: None if the cluster is unreachable.
+    status: ClusterStatus | None = None
+    #: Why there is no status. Its fields are empty if there is one.
+    problem: Reason = field(default_factory=lambda: Reason(""))
+    #: Whether no member responds, the clusters file has no `cluster_id`, and no past change has seen the cluster.
+    may_be_new: bool = False
 
 
 @dataclass(frozen=True)

@@ -9,7 +9,7 @@ from pseudo_terminal import COLUMNS, ESCAPE_SEQUENCE, Terminal
 from typer import Context
 from typer.main import get_command
 
-from memberflow.__main__ import app
+from memberflow.cli.main import app
 from support.harness.command import _ForkedCommand
 
 # Paths are never split, and a test's directory can be longer than a line.

@@ -12,7 +12,7 @@ import pytest
 import yaml
 from typer.main import get_command
 
-from memberflow.__main__ import app
+from memberflow.cli.main import app
 from memberflow.client import errors
 from memberflow.membership.codes import Code
 from memberflow.membership.failures import Failure, runbook_link

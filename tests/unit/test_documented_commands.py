@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 from typer.main import get_command
 
-from memberflow.__main__ import app
+from memberflow.cli.main import app
 from memberflow.clusters import parse_clusters_file
 
 ROOT = Path(__file__).parents[2]

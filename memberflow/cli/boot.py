@@ -1,0 +1,271 @@
+"""The loop of `memberflow exec` for a member without data: observe, decide, act. The rules are in `boot_rules`."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Coroutine
+from dataclasses import replace
+from typing import Any, NoReturn, TypeVar
+
+from pydantic import ValidationError
+from temporalio.client import Client
+from temporalio.service import RPCError
+
+from memberflow.client.change_status import ChangeStatus, read_change_status
+from memberflow.client.connect import caller_identity, connect
+from memberflow.client.control import cancel
+from memberflow.client.errors import FAILED, UNAVAILABLE, USAGE, CommandError, to_command_error
+from memberflow.client.inspect import probe
+from memberflow.client.new_member import open_change_adding
+from memberflow.client.runs import Handle, read_change_request
+from memberflow.client.start import make_request, start
+from memberflow.local import launch
+from memberflow.local.etcd_command import EtcdCommand, setting_of
+from memberflow.membership.boot_rules import Action, Observation, OpenChange, decide, update_sightings
+from memberflow.membership.codes import Code
+from memberflow.membership.failures import Failure
+from memberflow.membership.model import ClusterStatus, build_member_env, required_flags
+from memberflow.membership.names import check_name, check_peer_url
+from memberflow.membership.reason import Reason
+from memberflow.membership.verdicts import Wait
+from memberflow.messages.ids import describe_change, parse_change_id
+from memberflow.messages.outcomes import SUCCESSES
+from memberflow.messages.requests import JoinRequest, NewMemberRequest, ReplaceRequest
+from memberflow.settings import is_temporal_configured, quiet_runtime, read_settings
+
+T = TypeVar("T")
+
+# All durations are in seconds.
+_DISK_POLL_INTERVAL = 0.2
+# The interval between observations is a tenth of the time that the current wait has lasted, within these bounds.
+_MIN_INTERVAL, _MAX_INTERVAL = 0.5, 10.0
+# A change that ends without this member having started is submitted again after a delay that doubles each time.
+_MIN_RETRY_DELAY, _MAX_RETRY_DELAY = 2.0, 300.0
+
+
+class Boot:
+    """One run of `memberflow exec`, from finding no data until it becomes etcd."""
+
+    def __init__(self, cluster: str, etcd: EtcdCommand) -> None:
+        """Raise CommandError with USAGE if the names or the peer URLs are invalid."""
+        self._etcd = etcd
+        self._join = _build_join_request(cluster, etcd)
+        unknown = Reason("the cluster has not been checked yet", code=Code.CHECKING_STATUS)
+        self._observed = Observation(cluster, etcd.name, self._join.peer_urls, launch.read_disk(etcd), unknown)
+        self._client: Client | None = None
+        #: The run that this process last submitted or saw open, until it has ended.
+        self._followed: Handle | None = None
+        self._change: ChangeStatus | None = None
+        #: The request of the change that was last seen open, and the one to submit again after cancelling it.
+        self._request: NewMemberRequest | None = None
+        self._request_to_repeat: NewMemberRequest | None = None
+        self._has_cancelled = False
+        #: Why no change may be submitted, and the monotonic time until which that holds.
+        self._hold: tuple[Reason, float] | None = None
+        self._retry_delay = _MIN_RETRY_DELAY
+        self._wait_code, self._waiting_since = "", time.monotonic()
+
+    async def run(self) -> NoReturn:
+        """Wait for as long as it takes, and become etcd. Raises CommandError with USAGE for unusable input."""
+        if decide(self._observed) is Action.BOOTSTRAP:
+            self._bootstrap()
+        if not is_temporal_configured():
+            message = f"{self._etcd.name} has no data in {self._etcd.data_dir}, and no Temporal server is configured"
+            hint = "set TEMPORAL_ADDRESS; a join may remove a voter, so all members must share one cluster lock"
+            raise CommandError(USAGE, message, hint)
+        self._settings, self._runtime = read_settings(), quiet_runtime()
+        launch.log(f"{self._etcd.name} has no data in {self._etcd.data_dir}")
+        while True:
+            await self._observe()
+            decision = decide(self._observed)
+            if isinstance(decision, Wait):
+                self._report(decision)
+            else:
+                await self._act(decision)
+            interval = min(_MAX_INTERVAL, max(_MIN_INTERVAL, (time.monotonic() - self._waiting_since) / 10))
+            await self._unless_disk_changes(asyncio.sleep(interval))
+
+    # ---- Observe ----
+
+    async def _observe(self) -> None:
+        """Update the observation. An error becomes the reason why there is no status."""
+        try:
+            observed = await self._unless_disk_changes(self._observe_cluster())
+        except (CommandError, RPCError) as error:
+            observed = replace(self._observed, status=_as_reason(error))
+        observed = observed or replace(self._observed, status=Reason("the disk changed", code=Code.CHECKING_STATUS))
+        disk, is_joining = launch.read_disk(self._etcd), observed.is_joining or self._followed is not None
+        observed = replace(observed, disk=disk, is_joining=is_joining, now=time.monotonic())
+        self._observed = replace(observed, sightings=update_sightings(observed))
+        if disk.has_marker and is_joining:
+            launch.remove_marker(self._etcd, "this member is already joining a running cluster")
+
+    async def _observe_cluster(self) -> Observation:
+        """Read the open change first, so that the status is never older than the learner that the change has added."""
+        self._client = self._client or await connect(self._settings, self._runtime)
+        change = await self._observe_change(self._client)
+        result = await probe(self._client, self._settings, self._join.cluster)
+        status = result.status or result.problem
+        if result.may_be_new:
+            status = self._suggest_bootstrap(result.problem)
+        return replace(self._observed, status=status, policy=result.policy, change=change)
+
+    async def _observe_change(self, client: Client) -> OpenChange | None:
+        status = self._change = await open_change_adding(client, self._settings, self._join.cluster, self._join.name)
+        if status is None:
+            if self._followed:
+                await self._hold_after_change(client, self._followed)
+            return None
+        if not self._request or not self._followed or self._followed.run_id != status.run.run_id:
+            handle = client.get_workflow_handle(status.run.workflow_id, run_id=status.run.run_id)
+            self._request = await _read_request(client, handle)
+            self._followed, self._hold, self._has_cancelled, self._request_to_repeat = handle, None, False, None
+            launch.log(f"following {describe_change(handle.id)}")
+        request = self._request
+        return OpenChange(
+            request.peer_urls,
+            member_id=status.view.member_id if status.view and status.has_added else "",
+            presumed_down=request.old if isinstance(request, ReplaceRequest) and request.only_if_down else "",
+            is_stopping=bool(status.member_env_invalid_reason),
+            wait=Reason(status.waiting_for, code=status.wait_code) if status.waiting_for else None,
+        )
+
+    async def _hold_after_change(self, client: Client, handle: Handle) -> None:
+        """Delay the next submission after a change has ended. An operator's cancellation is never undone."""
+        try:
+            status = await read_change_status(client, handle)
+        except RPCError as error:
+            if error.status.name != "NOT_FOUND":
+                raise
+            self._followed = None
+            return
+        self._followed = None
+        if status.end is None or self._has_cancelled:
+            return
+        change, end = describe_change(handle.id), status.end
+        if end.failure == Failure.CANCELLED or status.run.cancel_requested or status.run.status == "terminated":
+            hint = "restart this command to try again, or run `memberflow join` or `memberflow replace` for this member"
+            self._hold = Reason(f"{change} was cancelled", hint, Failure.CANCELLED), float("inf")
+            return
+        reason = Reason(f"{change} ended as {end.outcome}: {end.reason}", end.hint or "", end.failure or "")
+        if end.outcome in SUCCESSES:
+            message = f"{change} ended as {end.outcome} without this machine: {'; '.join(end.warnings) or 'no data'}"
+            reason = Reason(message, code=Code.IDENTITY_UNCLEAR)
+        self._hold = reason, time.monotonic() + self._retry_delay
+        self._retry_delay = min(_MAX_RETRY_DELAY, 2 * self._retry_delay)
+
+    def _suggest_bootstrap(self, problem: Reason) -> Reason:
+        marker = launch.marker_path(self._etcd)
+        if not self._observed.disk.is_empty:
+            hint = f"{self._etcd.data_dir} or the WAL directory holds part of a member's data; check both settings"
+            return replace(problem, hint=f"{hint}. A bootstrap marker has no effect beside a WAL or a database")
+        hint = (
+            f"only if this is the cluster's very first boot, run `touch {marker}` on each founding member. This "
+            "creates an EMPTY cluster: never do it during an outage"
+        )
+        return Reason(f"no member of {self._join.cluster} responds", hint, Code.NO_MEMBER_RESPONDS)
+
+    async def _unless_disk_changes(self, work: Coroutine[Any, Any, T]) -> T | None:
+        """Return the result of `work`, or abandon it and return None as soon as the disk changes."""
+        task = asyncio.create_task(work)
+        try:
+            while not (await asyncio.wait({task}, timeout=_DISK_POLL_INTERVAL))[0]:
+                if launch.read_disk(self._etcd) != self._observed.disk:
+                    return None
+            return task.result()
+        finally:
+            task.cancel()
+
+    # ---- Act ----
+
+    async def _act(self, action: Action) -> None:
+        if action is Action.RESTART:
+            launch.restart(self._etcd)
+        if action is Action.BOOTSTRAP:
+            self._bootstrap()
+        if action is Action.START:
+            self._start_learner()
+        try:
+            await (self._submit(action) if action in (Action.JOIN, Action.REPLACE) else self._cancel(action))
+        except (CommandError, RPCError) as error:
+            self._report(_as_reason(error))
+
+    def _bootstrap(self) -> NoReturn:
+        self._etcd.check_bootstrap()
+        launch.log(f"found the bootstrap marker; starting {self._etcd.name} as a founding member of a new cluster")
+        launch.become_etcd(self._etcd, {"initial-cluster-state": "new"})
+
+    def _start_learner(self) -> NoReturn:
+        """Start with the member env of the very status that showed the learner to be fresh."""
+        status, [member] = self._observed.status, self._observed.members
+        assert isinstance(status, ClusterStatus)
+        member_env = build_member_env(status.members, member.id, self._etcd.name)
+        launch.rename_leftovers(self._etcd)
+        for flag in required_flags(status):
+            if flag.lstrip("-").partition("=")[0] not in self._etcd.settings:
+                launch.log(f"warning: this member needs {flag} to match the voters")
+        launch.log(f"starting {self._etcd.name} as learner {member.id}; it is promoted once it has caught up")
+        launch.become_etcd(self._etcd, {setting_of(key): value for key, value in member_env.env().items()})
+
+    async def _submit(self, action: Action) -> None:
+        assert self._client
+        if self._hold and time.monotonic() < self._hold[1]:
+            self._report(self._hold[0])
+            return
+        request = self._request_to_repeat or self._join
+        if action is Action.REPLACE:
+            fields = request.model_dump(include=set(JoinRequest.model_fields))
+            request = make_request(ReplaceRequest, **fields, old=self._observed.members[0].id, only_if_down=True)
+        self._observed = replace(self._observed, is_joining=True)  # even if the response is lost
+        self._followed, _ = await start(self._client, self._settings, request)
+        self._has_cancelled, self._waiting_since = False, time.monotonic()
+        launch.log(f"requested: {request.summary}")
+
+    async def _cancel(self, action: Action) -> None:
+        assert self._client
+        assert self._change
+        assert self._request
+        cause = "its learner has lost its log" if action is Action.RETRY else "the old member is running"
+        launch.log(f"cancelling {describe_change(self._change.run.workflow_id)}, because {cause}")
+        self._has_cancelled, self._waiting_since = True, time.monotonic()
+        if action is Action.RETRY:
+            # A replacement may already have removed its old member.
+            resumed = {"ignore_missing": True} if isinstance(self._request, ReplaceRequest) else {}
+            self._request_to_repeat = self._request.model_copy(update=resumed)
+        await cancel(self._client, self._change.run, f"{caller_identity()}, because {cause}")
+
+    def _report(self, reason: Reason) -> None:
+        """Log a wait, unless the previous one had the same code. Messages vary with every error and measurement."""
+        if reason.code not in (self._wait_code, Code.CHECKING_STATUS):
+            self._wait_code, self._waiting_since = reason.code, time.monotonic()
+            launch.log(f"waiting: {reason}" + (f". Next: {reason.hint}" if reason.hint else ""))
+
+
+def _build_join_request(cluster: str, etcd: EtcdCommand) -> JoinRequest:
+    checks = (("name", check_name, [etcd.name]), ("initial-advertise-peer-urls", check_peer_url, etcd.peer_urls))
+    for setting, check, values in checks:
+        try:
+            for value in values:
+                check(value)
+        except ValueError as error:
+            raise CommandError(USAGE, f"{etcd.describe(setting)}: {error}") from None
+    return make_request(JoinRequest, cluster=cluster, name=etcd.name, peer_urls=etcd.peer_urls)
+
+
+async def _read_request(client: Client, handle: Handle) -> NewMemberRequest:
+    request_type = JoinRequest if parse_change_id(handle.id)[1] == "join" else ReplaceRequest
+    try:
+        return request_type.model_validate(await read_change_request(client, handle))
+    except ValidationError:
+        message = f"cannot read the request of {describe_change(handle.id)}"
+        hint = "use the same version of memberflow as whoever started it"
+        raise CommandError(FAILED, message, hint, reason_code=Failure.INVALID_REQUEST) from None
+
+
+def _as_reason(error: CommandError | RPCError) -> Reason:
+    failure = to_command_error(error)
+    # The usual hint for an outage suggests the local dev server, which `exec` never uses.
+    is_outage = failure.code == UNAVAILABLE and not failure.reason_code
+    hint = "check TEMPORAL_ADDRESS and the Temporal server" if is_outage else failure.hint
+    return Reason(failure.message, hint, failure.reason_code or Code.TEMPORAL_UNAVAILABLE)

@@ -1,0 +1,77 @@
+"""Finding the change that adds a member, and checking that its member env is still safe to use."""
+
+from __future__ import annotations
+
+from temporalio.client import Client
+
+from memberflow.client.change_status import ChangeStatus, read_change_status
+from memberflow.client.errors import FAILED, CommandError
+from memberflow.client.inspect import probe
+from memberflow.client.runs import find_run, read_requested_peer_urls
+from memberflow.client.start import find_open_replacement, verify_workflow_identity
+from memberflow.membership.codes import Code
+from memberflow.membership.join_rules import evaluate_member_env
+from memberflow.membership.model import ClusterStatus
+from memberflow.membership.reason import Reason
+from memberflow.messages.ids import change_id, parse_change_id
+from memberflow.settings import Settings, read_settings
+
+
+async def open_change_adding(client: Client, settings: Settings, cluster: str, name: str) -> ChangeStatus | None:
+    """Return the open join or replacement for this new member. Of two, prefer the one that has added it."""
+    statuses = []
+    for workflow_id in (change_id(cluster, "replace", name), change_id(cluster, "join", name)):
+        run = await find_run(client, workflow_id)
+        if run and run.is_open:
+            verify_workflow_identity(run, settings)
+            statuses.append(await read_change_status(client, client.get_workflow_handle(workflow_id)))
+    return max((status for status in statuses if not status.end), key=lambda status: status.has_added, default=None)
+
+
+async def member_env_source(client: Client, status: ChangeStatus) -> ChangeStatus:
+    """
+    Return the change whose member env a caller of this change needs, which is usually the change itself.
+
+    A join may be queued behind a replacement that has added the same member, and that is waiting for it to start.
+    """
+    cluster, operation, name = parse_change_id(status.run.workflow_id)
+    if operation != "join" or status.wait_code != Code.QUEUED or status.has_added or status.member_env_invalid_reason:
+        return status
+    peer_urls = await read_requested_peer_urls(client, client.get_workflow_handle(status.run.workflow_id))
+    handle = await find_open_replacement(client, read_settings(), cluster, name, peer_urls)
+    replacement = await read_change_status(client, handle) if handle else None
+    return replacement if replacement and replacement.has_added else status
+
+
+async def check_member_env(client: Client, settings: Settings, change: ChangeStatus) -> None:
+    """
+    Raise CommandError unless the change's member env is safe to use, according to a new status check.
+
+    The workflow cannot know that: it may have ended long ago, and its waits do not return when the member dies.
+    """
+    cluster, _, name = parse_change_id(change.run.workflow_id)
+    member_id = (change.end.member_id if change.end else change.view.member_id if change.view else "") or ""
+    status = await read_cluster_status(client, settings, cluster)
+    if refusal := evaluate_member_env(cluster, status, member_id, name, is_change_open=not change.end):
+        raise _as_error(refusal)
+
+
+async def check_existing_voter(client: Client, settings: Settings, cluster: str, name: str, member_id: str) -> None:
+    """Raise CommandError if a voter for which no member env was issued is down. `member_id` may be empty."""
+    status = await read_cluster_status(client, settings, cluster)
+    for voter in status.voters:
+        is_match = voter.id == member_id if member_id else voter.name == name
+        if is_match and (refusal := evaluate_member_env(cluster, status, voter.id, name, is_change_open=False)):
+            raise _as_error(refusal)
+
+
+async def read_cluster_status(client: Client, settings: Settings, cluster: str) -> ClusterStatus:
+    """Return the cluster's current status. Raises CommandError if there is none."""
+    result = await probe(client, settings, cluster)
+    if result.status is None:
+        raise _as_error(result.problem)
+    return result.status
+
+
+def _as_error(reason: Reason) -> CommandError:
+    return CommandError(FAILED, str(reason), reason.hint, reason_code=reason.code)

@@ -1,0 +1,140 @@
+"""
+The local half of `memberflow exec`: a member's directories, and replacing this process with etcd.
+
+Every restart imports this module, so it must not import anything slow.
+"""
+
+from __future__ import annotations
+
+import os
+import signal
+import sys
+import time
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import NoReturn
+
+from memberflow.client.errors import DONE, USAGE, CommandError
+from memberflow.local.etcd_command import EtcdCommand, read_etcd_command
+from memberflow.membership.disk import Disk
+from memberflow.membership.escaping import escape_control_chars
+
+# etcd 3.5 to 3.7 replaces the whole WAL directory when it creates its WAL, so a marker in there works only once.
+_MARKER = "bootstrap"
+
+
+def restart_if_possible(argv: Sequence[str]) -> None:
+    """Become etcd if the member has data. Otherwise return, also after an error: the full command reports it."""
+    exit_on_signals()
+    with suppress(CommandError):
+        command = read_etcd_command(argv)
+        if read_disk(command).has_data:
+            restart(command)
+
+
+def exit_on_signals() -> None:
+    """Exit successfully on SIGTERM and SIGINT. As PID 1, a process ignores every signal that it has no handler for."""
+
+    def stop(*_: object) -> None:
+        with suppress(OSError):
+            os.write(2, b"memberflow: stopped before starting etcd; any open change continues\n")
+        os._exit(DONE)
+
+    for number in (signal.SIGTERM, signal.SIGINT):
+        signal.signal(number, stop)
+
+
+def log(message: str) -> None:
+    """Write one line to stderr, which etcd's log follows."""
+    with suppress(OSError):
+        os.write(2, f"memberflow: {escape_control_chars(message)}\n".encode(errors="replace"))
+
+
+def marker_path(command: EtcdCommand) -> Path:
+    return command.wal_dir / _MARKER
+
+
+def read_disk(command: EtcdCommand) -> Disk:
+    """Return what the member has on disk. Raises CommandError with USAGE if it is unreadable, which is not lost."""
+    wal_files = _list_directory(command.wal_dir)
+    has_db = "db" in _list_directory(command.data_dir / "member" / "snap")
+    return Disk(any(name.endswith(".wal") for name in wal_files), has_db, _MARKER in wal_files)
+
+
+def _list_directory(directory: Path) -> list[str]:
+    try:
+        return [path.name for path in directory.iterdir()]
+    except FileNotFoundError:
+        return []
+    except OSError as error:
+        raise CommandError(
+            USAGE, f"cannot read {directory}: {error.strerror}", "check --data-dir and --wal-dir"
+        ) from None
+
+
+def prepare_first_start(command: EtcdCommand) -> None:
+    """
+    Check that etcd could start without data, and create its directories, so that they belong to etcd's user.
+
+    Raises CommandError with USAGE otherwise, so that no member is removed for a successor that could never start.
+    """
+    import shutil
+
+    command.check_first_start()
+    if not shutil.which(command.argv[0]):
+        raise CommandError(USAGE, f"cannot run {command.argv[0]}: not found, or not executable")
+    for directory in (command.data_dir, command.wal_dir):
+        try:
+            _create_private_directory(directory)
+        except OSError as error:
+            message = f"cannot create {directory}: {error.strerror}"
+            raise CommandError(USAGE, message, "check --data-dir and --wal-dir") from None
+    for directory in (command.data_dir, command.wal_dir, command.wal_dir.parent):
+        if not os.access(directory, os.W_OK):
+            raise CommandError(USAGE, f"cannot write to {directory}", "make etcd's user the owner of this directory")
+    if command.wal_dir.is_mount():
+        message = f"{command.wal_dir} is a mount point, but etcd has to replace its WAL directory"
+        raise CommandError(USAGE, message, "set --wal-dir to a subdirectory of it")
+
+
+def _create_private_directory(directory: Path) -> None:
+    if not directory.is_dir():
+        _create_private_directory(directory.parent)
+        directory.mkdir(mode=0o700, exist_ok=True)
+
+
+def remove_marker(command: EtcdCommand, why: str) -> None:
+    """Remove the bootstrap marker if there is one, so that it cannot found a cluster later."""
+    with suppress(OSError):
+        marker_path(command).unlink()
+        log(f"removed the bootstrap marker {marker_path(command)}, because {why}")
+
+
+def rename_leftovers(command: EtcdCommand) -> None:
+    """Move aside the remains of an earlier member. etcd would load them, or delete them with its WAL directory."""
+    suffix = time.strftime("leftover-%Y%m%dT%H%M%SZ", time.gmtime())
+    for directory in (command.data_dir / "member", command.wal_dir):
+        if any(not path.is_dir() for path in directory.rglob("*")):
+            target = directory.with_name(f"{directory.name}.{suffix}-{os.urandom(2).hex()}")
+            directory.rename(target)
+            log(f"renamed {directory} to {target}; delete it once you no longer need it")
+
+
+def restart(command: EtcdCommand) -> NoReturn:
+    """Become etcd with the user's own settings. etcd ignores the initial-cluster settings once it has a WAL."""
+    remove_marker(command, "this member already has data")
+    become_etcd(command, {})
+
+
+def become_etcd(command: EtcdCommand, overrides: Mapping[str, str]) -> NoReturn:
+    """Replace this process with etcd. Raises CommandError with USAGE if it cannot be run."""
+    argv, env = command.with_overrides(overrides)
+    if sys.stderr:
+        sys.stderr.flush()
+    for number in (signal.SIGPIPE, signal.SIGXFSZ):  # Python ignores these, and etcd would inherit that
+        signal.signal(number, signal.SIG_DFL)
+    try:
+        os.execvpe(argv[0], argv, env)  # noqa: S606  (running the user's command is the purpose)
+    except OSError as error:
+        raise CommandError(USAGE, f"cannot run {argv[0]}: {error.strerror}") from None

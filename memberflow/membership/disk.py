@@ -1,0 +1,24 @@
+"""What a member has on disk. Every restart imports this module, so it must not import anything slow."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+
+@dataclass(frozen=True)
+class Disk:
+    """The files in a member's data directory and WAL directory that determine how it may start."""
+
+    has_wal: bool = False
+    has_db: bool = False
+    #: Whether the WAL directory contains the bootstrap marker.
+    has_marker: bool = False
+
+    @property
+    def has_data(self) -> bool:
+        """Whether etcd can restart from this disk. With only one of the two files, it panics or never serves."""
+        return self.has_wal and self.has_db
+
+    @property
+    def is_empty(self) -> bool:
+        return not self.has_wal and not self.has_db

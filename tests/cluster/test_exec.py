@@ -1,0 +1,124 @@
+"""`memberflow exec`, and the same situations in the other commands, with real etcd and real Temporal."""
+
+from __future__ import annotations
+
+import shutil
+import sys
+from pathlib import Path
+
+from memberflow.local.processes import ChildProcess
+from support.harness.core import dead_follower, eventually, follower
+
+
+def boot(cluster, member, *flags):
+    """Start the member through `memberflow exec`, and return its process."""
+    cluster.harness.write_clusters_file()
+    member.directory.mkdir(parents=True, exist_ok=True)
+    identity = ("--name", member.name, f"--initial-advertise-peer-urls={member.peer_url}")
+    argv = [sys.executable, "-m", "memberflow", "exec", cluster.name, "--", *member.command, *identity, *flags]
+    env = {**cluster.harness.env, "TEMPORAL_GRPC_META_KEY": "secret", "ETCD_INITIAL_CLUSTER_STATE": "new"}
+    (member.directory / "exec.log").unlink(missing_ok=True)
+    member.process = ChildProcess(argv, member.directory / "exec.log", env)
+    return member.process
+
+
+def logs(process, text):
+    eventually(lambda: text in process.log.read_text() or process.exit_code() is not None, text, 120)
+    assert text in process.log.read_text(), process.last_lines()
+
+
+def lose_disk(member):
+    member.kill()
+    shutil.rmtree(member.directory / "data")
+
+
+def votes(cluster, member):
+    logs(member.process, "as learner")
+    eventually(lambda: cluster.roles()[cluster.id_of(member)] == "voter", "the promotion", 120)
+
+
+def test_first_boot_needs_the_marker_and_an_outage_founds_nothing(harness):
+    cluster = harness.cluster(1, stable=False)
+    [member] = cluster.members
+    lose_disk(member)
+    founders = f"--initial-cluster={member.name}={member.peer_url}"
+    process = boot(cluster, member, founders)
+    logs(process, "(NoMemberResponds)")
+    marker = member.directory / "data/member/wal/bootstrap"
+    assert marker.parent.stat().st_mode & 0o777 == 0o700
+    marker.touch()
+    member.wait_until_serving()
+    assert not marker.exists()
+    assert b"TEMPORAL_" not in Path(f"/proc/{process._process.pid}/environ").read_bytes()
+
+    cluster.access["cluster_id"] = "c0ffee"
+    lose_disk(member)
+    process = boot(cluster, member, founders)
+    logs(process, "(ClusterUnreachable)")
+    process.terminate()
+    assert (process.exit_code(), "bootstrap" in process.log.read_text()) == (0, False)
+    assert not (member.directory / "data/member/snap").exists()
+
+
+def test_a_clone_waits_and_a_lost_disk_is_replaced(harness):
+    cluster = harness.cluster(fresh=True)
+    cluster.single_use = True
+    original = follower(cluster)
+    old_id = cluster.id_of(original)
+    same = (original.name, "--peer-url", original.peer_url, "--json")
+    refused = harness.run("replace", cluster.name, old_id, *same, "--only-if-down", "--force")
+    assert refused.json["failure"] == "MemberNotDown", refused
+    clone = boot(cluster, cluster.new_member("clone", peer=original.peer_url), f"--name={original.name}")
+    logs(clone, "(PossibleClone)")
+    original.kill()
+    logs(clone, "(CloneGracePeriod)")
+    clone.kill()
+    assert cluster.counts() == (0, 0, 0)
+
+    failed = harness.run("join", cluster.name, *same, "--env-file", str(original.directory / "join.env"))
+    assert (failed.code, f"replace {cluster.name} {old_id} " in failed.json["hint"]) == (1, True), failed
+    members = original.directory / "members.txt"
+    members.write_text("".join(f"{m.name} {m.peer_url}\n" for m in cluster.members[:3]))
+    apply = ("apply", cluster.name, f"--from={members}", f"--member={original.name}", f"--env-dir={members.parent}")
+    assert harness.run(*apply, "--json").json["reason_code"] == "AlreadyStarted"
+    (members.parent / f"{original.name}.env").touch()
+    assert harness.run(*apply).code == 0
+
+    shutil.rmtree(original.directory / "data/member/wal")
+    boot(cluster, original)
+    votes(cluster, original)
+    assert old_id not in cluster.roles()
+    assert list((original.directory / "data").glob("member.leftover-*/snap/db"))
+
+
+def test_a_learner_that_lost_its_log_joins_again_with_the_same_request(harness):
+    cluster = harness.cluster()
+    new = cluster.new_member()
+    join = cluster.join(new, "--hold-before", "promote")
+    join.member_env()
+    boot(cluster, new)
+    eventually(lambda: harness.held(cluster.workflow_id(new)), "the hold")
+    first_id = cluster.id_of(new)
+    lose_disk(new)
+    eventually(lambda: cluster.progress()[first_id].state == "StateProbe", "the leader to notice")
+    refused = harness.run("env", cluster.name, new.name, "--json")
+    assert (refused.code, refused.json.get("reason_code")) == (1, "AlreadyStarted"), refused
+    logs(boot(cluster, new), "as learner")
+    eventually(lambda: harness.held(cluster.workflow_id(new)), "the hold")
+    assert cluster.id_of(new) != first_id
+    harness.resume(cluster.workflow_id(new))
+    votes(cluster, new)
+
+
+def test_a_waiting_join_gets_the_member_env_of_a_replacement(harness):
+    cluster = harness.cluster(fresh=True)
+    old_id, new = cluster.id_of(dead_follower(cluster)), cluster.new_member()
+    join = cluster.join(new)
+    harness.wait_for_code(cluster.workflow_id(new), "VoterDown")
+    same = (new.name, "--peer-url", new.peer_url, "--json")
+    replace = harness.command("replace", cluster.name, old_id, *same)
+    member_env = join.member_env()
+    repeated = harness.run("replace", cluster.name, cluster.id_of(new), *same, "--until", "added")
+    assert repeated.code == 0, repeated
+    new.start(member_env)
+    assert (replace.wait().code, join.wait().code) == (0, 0)

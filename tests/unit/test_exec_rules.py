@@ -1,0 +1,116 @@
+"""The decision of `memberflow exec`, how it reads etcd's settings, and what it does without Temporal."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+from status_builders import NEW_URL, cluster, context, evaluate, learner
+
+from memberflow.local.etcd_command import read_etcd_command
+from memberflow.membership.boot_rules import Action, Observation, OpenChange, Sightings, decide
+from memberflow.membership.disk import Disk
+from memberflow.membership.reason import Reason
+
+URL = "http://10.0.0.3:2380"
+DOWN = cluster(down=("3",))
+NEW = {"peer_urls": (NEW_URL,)}
+ADDED = {**NEW, "change": OpenChange((NEW_URL,), "9")}
+SEEN = Sightings("3", has_responded=True, down_since=0)
+AWAY = Reason("away", code="TemporalUnavailable")
+
+
+@pytest.mark.parametrize(
+    ("status", "fields", "expected"),
+    [
+        (AWAY, {"disk": Disk(True, True, True)}, Action.RESTART),
+        (AWAY, {"disk": Disk(has_marker=True)}, Action.BOOTSTRAP),
+        (AWAY, {"disk": Disk(has_db=True, has_marker=True)}, "TemporalUnavailable"),
+        (AWAY, {"disk": Disk(has_marker=True), "is_joining": True}, "TemporalUnavailable"),
+        (cluster(leader=""), {}, "NoLeader"),
+        (cluster(), {}, "PossibleClone"),
+        (replace(cluster(), readers=("1", "2"), progress=DOWN.progress), {}, "PossibleClone"),  # stalled
+        (replace(DOWN, up_via_leader=("3",)), {}, "PossibleClone"),
+        (replace(DOWN, unknown_voters=("3",)), {}, "OldMemberStateUnknown"),
+        (DOWN, {"sightings": SEEN, "now": 599}, "CloneGracePeriod"),
+        (DOWN, {"sightings": SEEN, "now": 600}, Action.REPLACE),
+        (DOWN, {}, Action.REPLACE),
+        (DOWN, {"peer_urls": (URL, "http://10.0.0.2:2380")}, "IdentityUnclear"),
+        (cluster(), {"sightings": SEEN, "change": OpenChange((URL,), presumed_down="3")}, Action.WITHDRAW),
+        (cluster(), NEW, Action.JOIN),
+        (cluster(3, learner("")), NEW, Action.JOIN),
+        (cluster(3, learner("")), ADDED, Action.START),
+        (cluster(3, learner()), ADDED, "PossibleClone"),
+        (cluster(3, learner(), down=("9",), progress={"9": DOWN.progress["3"]}), ADDED, Action.RETRY),
+    ],
+)
+def test_decision(status, fields, expected):
+    decision = decide(replace(Observation("prod", "etcd-3", (URL,), Disk(), status), **fields))
+    assert getattr(decision, "code", decision) == expected
+
+
+@pytest.mark.parametrize(
+    "status", [cluster(), replace(DOWN, up_via_leader=("3",)), replace(DOWN, unknown_voters=("3",))]
+)
+def test_only_if_down_refuses_a_member_that_may_be_running(status):
+    assert evaluate("remove", status, context("3", only_if_down=True, force=True)).code == "MemberNotDown"
+
+
+@pytest.mark.parametrize(
+    ("flags", "env", "wal_dir"),
+    [
+        ("", {}, "default.etcd/member/wal"),
+        ("--enable-pprof -name a", {"ETCD_DATA_DIR": ""}, "a.etcd/member/wal"),
+        ("--data-dir /a -data-dir=/b", {}, "/b/member/wal"),
+        ("--data-dir /a", {"ETCD_WAL_DIR": "/w"}, "/w"),
+    ],
+)
+def test_settings_follow_the_rules_of_etcd(flags, env, wal_dir):
+    assert read_etcd_command(["etcd", *flags.split()], env).wal_dir == Path(wal_dir).absolute()
+
+
+def test_overrides_win_wherever_the_setting_was_made(tmp_path):
+    command = read_etcd_command(["etcd", "--name=a"], {"ETCD_NAME": "a", "TEMPORAL_API_KEY": "k", "X": "y"})
+    assert command.with_overrides({"name": "b"}) == (["etcd", "--name=a", "--name=b"], {"X": "y"})
+    file = tmp_path / "etcd.yaml"
+    file.write_text("Name: a\ninitial-cluster-token: 010\n")
+    command = read_etcd_command(["etcd", "--name=ignored"], {"ETCD_CONFIG_FILE": str(file)})
+    assert command.name == "a"
+    patched = read_etcd_command(*command.with_overrides({"name": "b"}))
+    assert patched.settings == {"name": "b", "initial-cluster-token": "010"}
+
+
+def run_exec(directory, flags, *options):
+    argv = [sys.executable, *options, "-m", "memberflow", "exec", "prod", "--", "/bin/echo", *flags.split()]
+    env = {"HOME": str(directory)}
+    return subprocess.run(argv, cwd=directory, env=env, capture_output=True, text=True, check=False, timeout=60)
+
+
+def test_a_restart_imports_nothing_slow_and_no_networking(tmp_path):
+    for name in ("wal/0.wal", "wal/bootstrap", "snap/db"):
+        path = tmp_path / "a.etcd/member" / name
+        path.parent.mkdir(parents=True, exist_ok=True)
+        path.touch()
+    result = run_exec(tmp_path, "--name a", "-X", "importtime")
+    assert result.stdout == "--name a\n"
+    imported = {line.rpartition("|")[2].strip() for line in result.stderr.splitlines()}
+    assert "memberflow.local.launch" in imported
+    assert not imported & {"typer", "pydantic", "temporalio", "socket"}
+    assert not (tmp_path / "a.etcd/member/wal/bootstrap").exists()
+
+
+@pytest.mark.parametrize(
+    ("flags", "named"),
+    [
+        ("--data-dir d", "--name"),
+        ("--config-file missing", "--config-file"),
+        (f"--name a --initial-advertise-peer-urls {URL} --discovery-srv x", "--discovery-srv"),
+        (f"--name a --initial-advertise-peer-urls {URL}", "TEMPORAL_ADDRESS"),
+    ],
+)
+def test_unusable_input_exits_2(tmp_path, flags, named):
+    result = run_exec(tmp_path, flags)
+    assert (result.returncode, named in result.stderr) == (2, True), result
