@@ -17,7 +17,7 @@ from memberflow.membership.failures import Failure
 from memberflow.membership.model import ClusterStatus, Member
 from memberflow.membership.policy import Policy
 from memberflow.membership.preflight import is_down
-from memberflow.membership.verdicts import Pass, Refuse, Warn, foreign_learners, format_voter_count
+from memberflow.membership.verdicts import Pass, Refuse, Warn, foreign_learners, format_voter_count, replace_command
 
 
 @dataclass(frozen=True)
@@ -131,7 +131,8 @@ def _check_name_mismatches(diff: MemberDiff) -> Iterable[Check]:
     for spec, member in diff.present:
         if member.name not in ("", spec.name):
             message = f"{spec.name} is in the cluster under a different name, as {member.label}"
-            hint = f"if the machine was reinstalled, use `memberflow replace` to replace {member.id} with {spec.name}"
+            command = replace_command("CLUSTER", member.id, spec.name, spec.peer_urls)
+            hint = f"if the machine was reinstalled, replace the member: `{command}`"
             yield Check("name", Warn(message, hint, code=Code.NAME_MISMATCH))
 
 

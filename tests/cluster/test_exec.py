@@ -66,6 +66,8 @@ def test_a_clone_waits_and_a_lost_disk_is_replaced(harness):
     original = follower(cluster)
     old_id = cluster.id_of(original)
     same = (original.name, "--peer-url", original.peer_url, "--json")
+    by_name = harness.run("replace", cluster.name, original.name, *same)
+    assert (by_name.code, f"replace {cluster.name} {old_id} " in by_name.json["hint"]) == (2, True), by_name
     refused = harness.run("replace", cluster.name, old_id, *same, "--only-if-down", "--force")
     assert refused.json["failure"] == "MemberNotDown", refused
     clone = boot(cluster, cluster.new_member("clone", peer=original.peer_url), f"--name={original.name}")
@@ -89,6 +91,17 @@ def test_a_clone_waits_and_a_lost_disk_is_replaced(harness):
     votes(cluster, original)
     assert old_id not in cluster.roles()
     assert list((original.directory / "data").glob("member.leftover-*/snap/db"))
+
+
+def test_a_new_member_joins_with_a_config_file(harness):
+    cluster = harness.cluster()
+    new = cluster.new_member()
+    settings = dict(flag.removeprefix("--").split("=", 1) for flag in new.command[1:])
+    settings |= {"name": new.name, "initial-advertise-peer-urls": new.peer_url, "initial-cluster-state": "new"}
+    file = new.directory.parent / "etcd.yaml"
+    file.write_text("".join(f"{key}: {value}\n" for key, value in settings.items()))
+    boot(cluster, new, f"--config-file={file}")
+    votes(cluster, new)
 
 
 def test_a_learner_that_lost_its_log_joins_again_with_the_same_request(harness):
