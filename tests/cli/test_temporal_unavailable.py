@@ -165,7 +165,7 @@ def test_unexpected_exception_prints_traceback_and_json(harness):
     """The exit code is the documented 1."""
     program = """
 import sys
-from memberflow import __main__ as cli
+from memberflow.cli import main as cli
 from memberflow.cli import options
 
 @cli.app.command()
@@ -173,7 +173,7 @@ def boom(json: options.Json = False):
     raise KeyError("lost")
 
 sys.argv = ["memberflow", "boom", "--json"]
-cli.main()
+cli.run_command()
 """
     result = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, timeout=60, check=False)
     assert (result.returncode, "Traceback" in result.stderr) == (1, True), result

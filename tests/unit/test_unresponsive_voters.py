@@ -113,7 +113,7 @@ UNSTARTED = Member("b", "", ("http://10.0.0.9:2380",), (), is_learner=False)
             cluster(3, down=("3",)),
             Code.VOTER_DOWN,
             "etcd-3 is down (DeadlineExceeded)",
-            "restart it, or replace it: `memberflow replace prod etcd-3",
+            "restart it, or replace it: `memberflow replace prod 3",
         ),
         (
             cluster(3, down=("3",), up_via_leader=("3",)),
