@@ -6,12 +6,14 @@ import subprocess
 import sys
 from dataclasses import replace
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
-from status_builders import NEW_URL, cluster, context, evaluate, learner
+from status_builders import NEW_URL, cluster, context, evaluate, learner, replace_request
 
+from activities.authorization import Authorizer, UntrustedCaller
 from memberflow.local.etcd_command import read_etcd_command
-from memberflow.membership.boot_rules import Action, Observation, OpenChange, Sightings, decide
+from memberflow.membership.boot_rules import Action, Observation, OpenChange, Sightings, decide, update_sightings
 from memberflow.membership.disk import Disk
 from memberflow.membership.reason import Reason
 
@@ -57,6 +59,24 @@ def test_decision(status, fields, expected):
 )
 def test_only_if_down_refuses_a_member_that_may_be_running(status):
     assert evaluate("remove", status, context("3", only_if_down=True, force=True)).code == "MemberNotDown"
+
+
+@pytest.mark.parametrize(
+    ("statuses", "expected"),
+    [
+        ((cluster(), DOWN, DOWN), Action.REPLACE),
+        ((cluster(), DOWN, AWAY, DOWN), "CloneGracePeriod"),  # it may have been up while it could not be observed
+        ((replace(DOWN, up_via_leader=("3",)), DOWN), Action.REPLACE),  # the leader's last word on a dead member
+        ((*[replace(DOWN, up_via_leader=("3",))] * 2, DOWN), "CloneGracePeriod"),
+    ],
+)
+def test_a_member_that_was_running_must_be_seen_down_for_start_timeout(statuses, expected):
+    observed = Observation("prod", "etcd-3", (URL,), Disk(), AWAY)
+    for status in statuses:
+        observed = replace(observed, status=status, now=observed.now + 600)
+        observed = replace(observed, sightings=update_sightings(observed))
+    decision = decide(observed)
+    assert getattr(decision, "code", decision) == expected
 
 
 @pytest.mark.parametrize(
@@ -114,3 +134,12 @@ def test_a_restart_imports_nothing_slow_and_no_networking(tmp_path):
 def test_unusable_input_exits_2(tmp_path, flags, named):
     result = run_exec(tmp_path, flags)
     assert (result.returncode, named in result.stderr) == (2, True), result
+
+
+def test_a_forged_input_cannot_drop_only_if_down():
+    request = replace_request(only_if_down=True)
+    temporal = SimpleNamespace(client=None, call=lambda lookup: lookup.close() or request)
+    authorizer = Authorizer(None, temporal)
+    authorizer.verify_old_member(DOWN, context("3", only_if_down=True))
+    with pytest.raises(UntrustedCaller):
+        authorizer.verify_old_member(DOWN, context("3"))
