@@ -62,7 +62,7 @@ def test_status_with_dead_voter(harness, degraded, interactive):
         "",
         "Warning: etcd-3 is down (http://ADDRESS: connection refused).",
         "Next: restart it, or replace it:",
-        "  memberflow replace prod etcd-3 NAME --peer-url URL",
+        "  memberflow replace prod ID NAME --peer-url URL",
     ]
     status = harness.run("status", degraded.name, "--json").json
     assert [warning["code"] for warning in status["warnings"]] == [Code.VOTER_DOWN]
@@ -114,7 +114,7 @@ def test_refused_removal(harness, interactive):
         "Error: cannot remove etcd-2: 2 voters would remain, and min_voters is 3",
         "(TooFewVoters). No changes were made.",
         "Next: replace it instead with",
-        "  memberflow replace prod etcd-2 NAME --peer-url URL",
+        "  memberflow replace prod ID NAME --peer-url URL",
         "or add another member first. To skip this check, run",
         "  memberflow remove prod etcd-2 --force",
     ]

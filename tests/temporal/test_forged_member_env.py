@@ -66,12 +66,22 @@ class ForgedApply:
         return {"summary": "x", "stage": "apply", "compared": True, "running": step, "left": [step]}
 
 
+@workflow.defn(name="ProbeCluster", sandboxed=False)
+class ForgedProbe:
+    """Reports that the learner of ForgedJoin has never started."""
+
+    @workflow.run
+    async def run(self, request: dict[str, Any]) -> dict[str, Any]:
+        learner = {"id": "", "name": "", "peer_urls": [], "client_urls": [], "is_learner": True}
+        return {"policy": {}, "status": {"cluster_id": "1", "leader": "1", "term": 1, "members": [learner]}}
+
+
 @pytest.fixture
 async def run_against_forger(temporal, server):
     """Yield a function that runs a command, while an attacker's worker handles every change."""
     queue = f"q-{uuid4()}"
     env = {**clean_environment(), "TEMPORAL_ADDRESS": server.address, "MEMBERFLOW_TASK_QUEUE": queue}
-    async with Worker(temporal, task_queue=queue, workflows=[ForgedJoin, ForgedApply]):
+    async with Worker(temporal, task_queue=queue, workflows=[ForgedJoin, ForgedApply, ForgedProbe]):
         yield lambda *args: asyncio.to_thread(lambda: Command(env, *map(str, args)).wait(60))
 
 
