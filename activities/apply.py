@@ -56,6 +56,7 @@ class ApplyActivities:
         etcd, status, identity_checks = check_status_and_identity(
             compare_input, self._clusters, self._temporal, lambda _: workaround
         )
+        status = etcd.with_health(status)
         members = [
             member.model_copy(update={"peer_urls": normalize_peer_urls(etcd, status, member.peer_urls)})
             for member in request.members
@@ -69,7 +70,7 @@ class ApplyActivities:
             plan_checks = check_plan(etcd.with_peer_connectivity(status), plan, normalized_request, policy)
         checks = (
             *identity_checks,
-            *check_cluster(status),
+            *check_cluster(status, cluster),
             *plan.checks,
             *(
                 check

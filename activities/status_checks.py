@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from contextlib import suppress
 from dataclasses import replace
 from datetime import timedelta
 
@@ -100,7 +101,7 @@ class StatusChecks:
         cluster, temporal = inspect_input.cluster, self._temporal
         with as_application_errors(), heartbeating():
             etcd, status = connect_with_fallback(cluster, self._clusters, temporal, lambda etcd: etcd.check_status())
-            status = etcd.with_peer_connectivity(status)
+            status = etcd.with_health(etcd.with_peer_connectivity(status))
             lock = temporal.call_or_default(read_lock(temporal.client, cluster), LockState())
             # While a change holds the lock, a learner is expected, and the change reports its peer connectivity.
             unmanaged_learners = () if lock.holder else foreign_learners(status.members, self._clusters.policy(cluster))
@@ -163,15 +164,18 @@ def check_status_for_step(etcd: Etcd, step_input: StepInput) -> ClusterStatus:
     """
     Check the cluster's status, and collect the additional data that the step needs.
 
-    If the step is ready, that is whatever its evaluation requires. If it is done, that is the peer connectivity, which
-    the step has changed.
+    If the step is ready, that is whatever its evaluation requires. The same goes for a refusal, which may not apply to
+    a stalled or diverged member. If the step is done, it is the state in which the step has left the cluster.
     """
     status, step = etcd.check_status(step_input.context.avoid), STEPS[step_input.step]
     match _step_verdict(status, step_input):
-        case Ready():
+        case Ready() | Refuse():
             return step.enrich(etcd, status, step_input.context)
         case Done() if step.confirm:
-            return etcd.with_peer_connectivity(status)
+            status = etcd.with_peer_connectivity(status)
+            if isinstance(step.confirm(status, step_input.context), Done):
+                with suppress(MemberflowError):  # this only adds warnings to the outcome
+                    return etcd.with_health(status)
     return status
 
 
@@ -188,7 +192,7 @@ def evaluate(status: ClusterStatus, step_input: StepInput) -> StatusCheckResult:
         status,
         _step_verdict(status, step_input),
         confirm(status, step_input.context) if confirm and step_input.context.member_id else None,
-        warnings(check_cluster(status)),
+        warnings(check_cluster(status, step_input.cluster)),
         check_new_member(status, step_input.context.member_id),
         "" if step_input.confirming else step_input.step,
     )

@@ -18,7 +18,7 @@ _RETRY_FOREVER = RetryPolicy(
 #: A status check is read-only, so Temporal retries it. Its requests have their own deadlines, which add up to less than
 #: this timeout. The heartbeat detects a dead worker sooner.
 STATUS_CHECK = workflow.ActivityConfig(
-    start_to_close_timeout=timedelta(seconds=20), heartbeat_timeout=timedelta(seconds=5), retry_policy=_RETRY_FOREVER
+    start_to_close_timeout=timedelta(seconds=30), heartbeat_timeout=timedelta(seconds=5), retry_policy=_RETRY_FOREVER
 )
 #: A status check that only confirms what a mutation has already observed. The change continues if it fails.
 OPTIONAL_STATUS_CHECK = workflow.ActivityConfig(**STATUS_CHECK, schedule_to_close_timeout=timedelta(seconds=10))
@@ -47,8 +47,8 @@ CONFIG_READ = workflow.ActivityConfig(
 )
 #: A status check for an interactive command. It fails fast if there is no worker or the cluster is unreachable.
 INSPECTION = workflow.ActivityConfig(
-    start_to_close_timeout=timedelta(seconds=10),
-    schedule_to_close_timeout=timedelta(seconds=12),
+    start_to_close_timeout=timedelta(seconds=14),
+    schedule_to_close_timeout=timedelta(seconds=16),
     schedule_to_start_timeout=timedelta(seconds=6),
     heartbeat_timeout=timedelta(seconds=5),
     retry_policy=RetryPolicy(maximum_attempts=2),
@@ -57,7 +57,7 @@ INSPECTION = workflow.ActivityConfig(
 DRY_RUN = workflow.ActivityConfig(
     **{
         **INSPECTION,
-        "start_to_close_timeout": timedelta(seconds=16),
-        "schedule_to_close_timeout": timedelta(seconds=18),
+        "start_to_close_timeout": timedelta(seconds=24),
+        "schedule_to_close_timeout": timedelta(seconds=26),
     }
 )

@@ -134,7 +134,7 @@ async def _check_reachability(entry: Reachability) -> Reachability:
         return replace(entry, problem=abort.reason)
     if refusal:
         return replace(entry, problem=refusal)
-    cluster_warnings = warnings((*check_cluster(status), *check_configured_endpoints(status, entry.endpoints)))
+    cluster_warnings = warnings((*check_cluster(status, cluster), *check_configured_endpoints(status, entry.endpoints)))
     return replace(
         entry,
         members=len(status.members),

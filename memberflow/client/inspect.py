@@ -31,12 +31,12 @@ if TYPE_CHECKING:
 
 ResultT = TypeVar("ResultT")
 
-# In seconds. An inspection's activity times out after 18 s, even if no worker picks it up or no member responds.
-_RESULT_TIMEOUT = 22.0
+# In seconds. An inspection's activity times out after 26 s, even if no worker picks it up or no member responds.
+_RESULT_TIMEOUT = 30.0
 # In seconds. This is enough for a worker to read its clusters file.
 _CLUSTER_LOOKUP_TIMEOUT = 2.0
 # Closes an inspection whose client has died. It is longer than any client waits.
-_RUN_TIMEOUT = timedelta(seconds=30)
+_RUN_TIMEOUT = timedelta(seconds=40)
 
 
 async def run_inspection(

@@ -21,6 +21,7 @@ _ALARM = re.compile(r"(?:memberID:(\d+)\s+)?alarm:(\w+)")
 # On 200 kB of metrics, a pattern that starts with a literal takes 0.2 ms, and one anchored with ^ takes 7 ms.
 _IS_LEARNER = re.compile(rb"\netcd_server_is_learner ([01])\n")
 _ACTIVE_PEER = re.compile(rb'etcd_network_active_peers\{Local="([0-9a-f]+)",Remote="([0-9a-f]+)"\} (\d)')
+_SENT_BYTES = re.compile(rb'etcd_network_peer_sent_bytes_total\{To="([0-9a-f]+)"\} [1-9]')
 _QUOTA = re.compile(rb"\netcd_server_quota_backend_bytes (\S+)")
 _START_TIME = re.compile(rb"\nprocess_start_time_seconds (\S+)")
 _SNAPSHOT_FAILURES = re.compile(rb'etcd_network_snapshot_send_failures\{To="([0-9a-f]+)"\} (\d+)')
@@ -63,6 +64,7 @@ def read_status(response: rpc_pb2.StatusResponse, urls: tuple[str, ...] = ()) ->
         alarms=tuple(Alarm(hex_id(int(m[1] or 0)), m[2]) for m in alarms if m),
         downgrade=response.downgradeInfo.targetVersion if response.downgradeInfo.enabled else "",
         urls=urls,
+        revision=response.header.revision,
     )
 
 
@@ -107,6 +109,16 @@ def read_active_peers(member_id: str, page: bytes) -> set[str] | None:
     if not _IS_LEARNER.search(page) or any(local != member_id for local, _, _ in samples):
         return None
     return {member_id, *(remote for _, remote, active in samples if active)}
+
+
+def read_recipients(page: bytes) -> set[str]:
+    """
+    Parse from `/metrics` the IDs of the peers to which a member has sent anything.
+
+    A learner sends raft messages only to the leader. All that it sends to a follower are link heartbeats, every 1.7 s,
+    on a stream that the follower has dialed (server/etcdserver/api/rafthttp/stream.go).
+    """
+    return {peer_id.decode() for peer_id in _SENT_BYTES.findall(page)}
 
 
 def read_quota(page: bytes) -> int:

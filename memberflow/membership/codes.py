@@ -25,6 +25,10 @@ class Code(StrEnum):
     MEMBER_LISTS_DIFFER = "MemberListsDiffer"
     #: At least one voter is down.
     VOTER_DOWN = "VoterDown"
+    #: A member responds, but does not keep up with the log. Its disk may be hung.
+    MEMBER_STALLED = "MemberStalled"
+    #: The voters are at different revisions after applying the same log, so their data differs.
+    VOTERS_DIVERGED = "VotersDiverged"
     #: The worker cannot reach a voter that is, or may be, running.
     VOTER_UNREACHABLE = "VoterUnreachable"
     #: Some members cannot connect to each other's peer URLs.

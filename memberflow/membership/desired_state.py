@@ -16,8 +16,16 @@ from memberflow.membership.codes import Code
 from memberflow.membership.failures import Failure
 from memberflow.membership.model import ClusterStatus, Member
 from memberflow.membership.policy import Policy
-from memberflow.membership.preflight import is_down
-from memberflow.membership.verdicts import Pass, Refuse, Warn, foreign_learners, format_voter_count, replace_command
+from memberflow.membership.preflight import has_failed, is_down
+from memberflow.membership.verdicts import (
+    Pass,
+    Refuse,
+    Warn,
+    describe_failure,
+    foreign_learners,
+    format_voter_count,
+    replace_command,
+)
 
 
 @dataclass(frozen=True)
@@ -104,8 +112,8 @@ def _plan_removal(member: Member, reason: str) -> PlannedChange:
 
 def _explain_position(status: ClusterStatus, old_member: Member) -> str:
     """Explain why the old member is removed first or last. Return an empty string if it is neither."""
-    if is_down(status, old_member):
-        return "the old member is down"
+    if has_failed(status, old_member):
+        return f"the old member is {describe_failure(status, old_member)}"
     if old_member.id in status.corrupt:
         return "the old member's data is corrupt"
     return "the leader is removed last" if old_member.id == status.leader else ""
@@ -223,10 +231,11 @@ class _Transition:
 class _Priority(IntEnum):
     """When a transition runs, depending on its old member. Lower values run first."""
 
-    UNHEALTHY = 0
-    JOIN_ONLY = 1
-    FOLLOWER = 2
-    LEADER = 3
+    DIVERGED_LEADER = 0
+    UNHEALTHY = 1
+    JOIN_ONLY = 2
+    FOLLOWER = 3
+    LEADER = 4
 
 
 class MemberDiff:
@@ -283,9 +292,10 @@ def _sort_transitions(status: ClusterStatus, transitions: list[_Transition]) -> 
     """
     Sort transitions into execution order.
 
-    Voters that are down or corrupt are removed first, because they can block MemberAdd; among those, plain removals
-    precede replacements. Plain joins come next. The leader is removed last, so that leadership moves only once. A new
-    member that reuses the name of another voter comes after that voter's removal.
+    A diverged leader is removed first, because new members would copy its data. Other failed or corrupt voters follow,
+    because they can block MemberAdd; among those, plain removals precede replacements. Plain joins come next. A healthy
+    leader is removed last, so that leadership moves only once. A new member that reuses the name of another voter comes
+    after that voter's removal.
     """
 
     def sort_key(transition: _Transition) -> tuple[bool, _Priority, bool]:
@@ -299,7 +309,9 @@ def _sort_transitions(status: ClusterStatus, transitions: list[_Transition]) -> 
 def _priority(status: ClusterStatus, old_member: Member | None) -> _Priority:
     if old_member is None:
         return _Priority.JOIN_ONLY
-    if is_down(status, old_member) or old_member.id in status.corrupt:
+    if old_member.id == status.leader and old_member.id in status.diverged:
+        return _Priority.DIVERGED_LEADER
+    if has_failed(status, old_member) or old_member.id in status.corrupt:
         return _Priority.UNHEALTHY
     return _Priority.LEADER if old_member.id == status.leader else _Priority.FOLLOWER
 

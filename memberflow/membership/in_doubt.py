@@ -58,5 +58,5 @@ def all_voters_as_recipients(status: ClusterStatus) -> tuple[Recipient, ...]:
 
 
 def is_responsive(member_id: str, status: ClusterStatus) -> bool:
-    """Return whether the member responded to this status check and follows the leader, so it buffers no request."""
-    return member_id in status.statuses and any(m.id == member_id for m in status.live_voters)
+    """Return whether the member follows the leader and served a read in this check, so it buffers no request."""
+    return member_id in status.statuses.keys() & status.readers and any(m.id == member_id for m in status.live_voters)

@@ -15,18 +15,23 @@ from memberflow.membership.failure_tolerance import (
 from memberflow.membership.failures import Failure
 from memberflow.membership.model import ClusterStatus, Member, Phase
 from memberflow.membership.names import host_port_of, is_loopback, is_same_host, try_parse_url
+from memberflow.membership.policy import MAX_ELECTION_TIMEOUT
 from memberflow.membership.verdicts import (
+    CORRUPT_ALARM_HINT,
     Done,
     Ready,
     Refuse,
     StepContext,
     Verdict,
     Wait,
+    describe_failure,
     describe_unhealthy_voters,
     foreign_learners,
+    format_revisions,
     hint_for_foreign_learner,
     parse_version,
     quorum,
+    refuse_if_diverged,
     refuse_promoted_learner,
     refuse_zombie,
     replace_command,
@@ -38,6 +43,11 @@ from memberflow.membership.verdicts import (
 # lags by a few hundred. For a short log the limit is a tenth of the log, because etcd does not promote a
 # learner that is further behind.
 MAX_LAG = 1_000
+
+# A voter that cannot dial a new member gives up one second plus an election timeout after that member starts. Until
+# then, its metrics report the peer as active, because of the connection that the new member opened. This many seconds
+# are allowed on top of the election timeout.
+_PEER_DIAL_MARGIN = 4.0
 
 # What the leader's Raft progress state means for a member that has not started.
 _LEADER_VIEW_BY_STATE = {
@@ -116,21 +126,22 @@ def evaluate_supported(status: ClusterStatus) -> Refuse | None:
             Failure.UNSUPPORTED_VERSION,
         )
     if corrupt := status.corrupt:
-        return Refuse(
-            f"a CORRUPT alarm is active on {', '.join(corrupt)}",
-            "identify the corrupt member with `etcdctl endpoint hashkv --cluster`, remove it, "
-            "then run `etcdctl alarm disarm`",
-            Failure.CORRUPT_ALARM,
-        )
+        return Refuse(f"a CORRUPT alarm is active on {', '.join(corrupt)}", CORRUPT_ALARM_HINT, Failure.CORRUPT_ALARM)
     return None
 
 
 def _evaluate_add_readiness(status: ClusterStatus, context: StepContext) -> Verdict:
     """Decide whether the learner slot is free and etcd would accept MemberAdd right now."""
-    down_old_member = next((m for m in status.down_voters if m.id == context.old_member_id), None)
+    failed_old_member = next((m for m in status.failed_voters if m.id == context.old_member_id), None)
     # The order cannot change once MemberAdd has been sent, because that request may still take effect.
-    if down_old_member and status.leader and not context.was_added:
-        return Refuse(f"{down_old_member.label} is down, so it must be removed first", code=Failure.ORDER_IMPOSSIBLE)
+    if failed_old_member and status.leader and not context.was_added:
+        state = describe_failure(status, failed_old_member)
+        message = f"{failed_old_member.label} is {state}, so it must be removed first"
+        return Refuse(message, code=Failure.ORDER_IMPOSSIBLE)
+    # A new member copies the leader's data.
+    is_source_suspect = status.leader in status.diverged or status.lacks_revision_majority
+    if is_source_suspect and (refusal := refuse_if_diverged(status, context.cluster)):
+        return refusal
     if learners := foreign_learners(status.members, context.policy):
         learner = learners[0]
         return Wait(
@@ -150,10 +161,10 @@ def _evaluate_add_readiness(status: ClusterStatus, context: StepContext) -> Verd
     required = listed_voters if requires_all_voters or listed_voters < 2 else quorum(listed_voters + 1)
     if zombies and len(status.voters) < required:
         return refuse_zombie(zombies[0], "etcd counts it as a voter that is down, and will not add a member")
-    if len(status.live_voters) < required:
+    if len(status.connected_voters) < required:
         message = f"etcd will not add a member while {describe_unhealthy_voters(status)}"
         return Wait(message, code=unhealthy_voters_code(status))
-    if sum((status.leader, m.id) not in status.disconnected for m in status.live_voters) < required:
+    if sum((status.leader, m.id) not in status.disconnected for m in status.connected_voters) < required:
         message = f"etcd will not add a member while {'; '.join(describe_disconnected_peers(status))}"
         return Wait(message, code=Code.PEERS_DISCONNECTED, stuck=True)
     return Ready()
@@ -306,15 +317,14 @@ def evaluate_promote(status: ClusterStatus, context: StepContext) -> Verdict:
     member = status.member(context.member_id)
     if not isinstance(sync_verdict, Done) or member is None or member.was_promoted:
         return sync_verdict
-    if member.id in status.just_started:
-        message = f"waiting for the voters to connect to the learner at {', '.join(member.peer_urls)}"
-        return Wait(message, code=Code.AWAITING_PEER_CONNECTIONS)
+    if verdict := _evaluate_learner_data(status, context, member):
+        return verdict
     status_after, tolerance_before = status.with_voter(member.id), failure_tolerance(status)
     # Raft keeps working as long as the learner dials the voters. But if no voter can dial the learner, it could never
     # receive a snapshot, and etcd would reject the next MemberAdd.
     is_reachable = any((voter.id, member.id) not in status.disconnected for voter in status.live_voters)
     if is_reachable and keeps_failure_tolerance(tolerance_before, status_after):
-        return Ready()
+        return _wait_for_peer_connections(status, context, member) or Ready()
     if keeps_failure_tolerance(tolerance_before, replace(status_after, disconnected=())):
         message = "; ".join(describe_disconnected_peers(status))
         return Wait(message, code=Code.PEERS_DISCONNECTED, phase="caught up", stuck=True)
@@ -324,6 +334,41 @@ def evaluate_promote(status: ClusterStatus, context: StepContext) -> Verdict:
     summary = f"promoting the learner now would leave {voters_up} and {consequence}"
     message = "; ".join(filter(None, (summary, describe_unhealthy_voters(status))))
     return Wait(message, code=Code.PROMOTION_UNSAFE, phase="caught up")
+
+
+def _evaluate_learner_data(status: ClusterStatus, context: StepContext, learner: Member) -> Wait | Refuse | None:
+    """Refuse a learner whose revision differs from the majority's, and wait for one that does not apply new entries."""
+    if status.lacks_revision_majority:
+        return refuse_if_diverged(status, context.cluster)
+    majority = {m.id for m in status.voters} - status.diverged
+    if any(learner.id in pair and majority.intersection(pair) for pair in status.revision_conflicts):
+        divergence = refuse_if_diverged(status, context.cluster)
+        return Refuse(
+            f"the data of {context.name} has diverged from the voters' ({format_revisions(status)})",
+            divergence.hint if divergence else "empty its data directory, then run the same command again",
+            Failure.DATA_DIVERGED,
+        )
+    if learner.id in status.stalled:
+        message = "the learner responds, but does not apply new Raft entries (check its disk)"
+        return Wait(message, code=Code.MEMBER_STALLED, phase="caught up", stuck=True)
+    return None
+
+
+def _wait_for_peer_connections(status: ClusterStatus, context: StepContext, learner: Member) -> Wait | None:
+    """
+    Wait until a follower has dialed the learner, or until a voter that cannot would have noticed.
+
+    The leader's connection leaves no evidence of its own, so a cluster without followers depends on the policy's
+    `election_timeout`. Followers that have not connected are suspicious enough to assume the longest possible one.
+    """
+    if any(learner_id == learner.id for _, learner_id in status.dialed):
+        return None
+    has_followers = any(m.id != status.leader for m in status.live_voters)
+    election_timeout = MAX_ELECTION_TIMEOUT if has_followers else context.policy.election_timeout
+    if status.uptimes.get(learner.id, float("inf")) >= election_timeout.total_seconds() + _PEER_DIAL_MARGIN:
+        return None
+    message = f"waiting for the voters to connect to the learner at {', '.join(learner.peer_urls)}"
+    return Wait(message, code=Code.AWAITING_PEER_CONNECTIONS)
 
 
 def evaluate_promotion_verified(status: ClusterStatus, context: StepContext) -> Verdict:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 from memberflow.membership.codes import Code
 from memberflow.membership.failure_tolerance import (
     describe_disconnected_peers,
@@ -11,6 +13,7 @@ from memberflow.membership.failure_tolerance import (
 from memberflow.membership.failures import Failure
 from memberflow.membership.model import ClusterStatus, Member
 from memberflow.membership.verdicts import (
+    CORRUPT_ALARM_HINT,
     Done,
     Ready,
     Refuse,
@@ -20,6 +23,7 @@ from memberflow.membership.verdicts import (
     describe_unhealthy_voters,
     format_voter_count,
     hint_for_down_voters,
+    refuse_if_diverged,
     refuse_promoted_learner,
     refuse_zombie,
     replace_command,
@@ -76,14 +80,9 @@ def _evaluate_voter_removal(status: ClusterStatus, target: Member, context: Step
     name, remaining, min_voters = target.name or target.id, len(status.voters) - 1, context.policy.min_voters
     if remaining == 0:
         return Refuse(f"cannot remove {name}: it is the last voter", code=Failure.LAST_VOTER)
-    corrupt = status.corrupt
-    if corrupt and target.id not in corrupt and not context.force:
-        return Refuse(
-            f"cannot remove {name}: a CORRUPT alarm is active on {', '.join(corrupt)}",
-            "remove the corrupt member first, or use --force to skip this check",
-            Failure.CORRUPT_ALARM,
-        )
-    is_up = target not in status.down_voters
+    if not context.force and (refusal := _evaluate_remaining_data(status, target, context)):
+        return replace(refusal, message=f"cannot remove {name}: {refusal.message}")
+    is_up = target not in status.failed_voters
     violates_min_voters = remaining < min_voters and not context.force
     # A replacement ends with as many voters as it started with.
     is_replaced = context.is_replacement_pending or status.votes(context.successor)
@@ -98,7 +97,7 @@ def _evaluate_voter_removal(status: ClusterStatus, target: Member, context: Step
         )
     if violates_min_voters and context.is_replacement_pending and is_up:
         state = "may still be running" if target.id in status.unknown_voters else "is still running"
-        add_first_hint = "" if target.id in corrupt else ", or give the new member its own name and peer URLs"
+        add_first_hint = "" if target.id in status.corrupt else ", or give the new member its own name and peer URLs"
         return Refuse(
             f"cannot remove {name} first: it {state}, {format_voter_count(remaining)} would remain until the new "
             f"member is promoted, and min_voters is {min_voters}",
@@ -106,6 +105,16 @@ def _evaluate_voter_removal(status: ClusterStatus, target: Member, context: Step
             Failure.TOO_FEW_VOTERS,
         )
     return _evaluate_failure_tolerance(status, target, context) if status.leader else None
+
+
+def _evaluate_remaining_data(status: ClusterStatus, target: Member, context: StepContext) -> Refuse | None:
+    """Refuse to remove what may be a good copy of the data while a bad one remains."""
+    if status.lacks_revision_majority or (status.diverged and target not in status.failed_voters):
+        return refuse_if_diverged(status, context.cluster)
+    if status.corrupt and target.id not in (*status.corrupt, *status.diverged):
+        message = f"a CORRUPT alarm is active on {', '.join(status.corrupt)}"
+        return Refuse(message, CORRUPT_ALARM_HINT, Failure.CORRUPT_ALARM)
+    return None
 
 
 def _evaluate_failure_tolerance(status: ClusterStatus, target: Member, context: StepContext) -> Refuse | None:
@@ -130,7 +139,7 @@ def _evaluate_failure_tolerance(status: ClusterStatus, target: Member, context: 
             hint_for_down_voters(status_after, "restore the other voters first"),
             Failure.QUORUM_AT_RISK,
         )
-    remedy = "restart or replace the voters that are down" if status_after.down_voters else "add another member"
+    remedy = "restart or replace the unhealthy voters" if status_after.failed_voters else "add another member"
     return Refuse(
         f"cannot remove {name}: the failure tolerance would drop from {tolerance_before} to {tolerance_after}, "
         f"with {voters_up}{details}",
@@ -161,9 +170,9 @@ def transferee(status: ClusterStatus, context: StepContext) -> Member | None:
     """
     Return the most up-to-date healthy voter to transfer leadership to, or None if there is none.
 
-    Learners, corrupt members and members that this worker cannot reach are never chosen. The voter that this change
-    has just promoted is the last choice: all of its peer connections are new, and a leader rejects MemberRemove until
-    its connections are 5 s old (etcd's HealthInterval).
+    Learners, members that are stalled, diverged or corrupt, and members that this worker cannot reach are never chosen.
+    The voter that this change has just promoted is the last choice: all of its peer connections are new, and a leader
+    rejects MemberRemove until its connections are 5 s old (etcd's HealthInterval).
     """
 
     def preference(member: Member) -> tuple[bool, int]:
@@ -171,7 +180,11 @@ def transferee(status: ClusterStatus, context: StepContext) -> Member | None:
         log_index = progress.match if progress else status.statuses[member.id].applied_index
         return not set(member.peer_urls) & set(context.peer_urls), log_index
 
-    candidates = [m for m in status.live_voters if m.id in status.statuses and m.id not in status.corrupt]
+    # A CORRUPT alarm only says that a member differs from the leader, which is no fault if the leader has diverged.
+    corrupt = () if status.leader in status.diverged else status.corrupt
+    # Without the old member, a tie between revisions may be broken. Only a forced removal gets this far with a tie.
+    remaining = status.without(context.member_id) if status.lacks_revision_majority else status
+    candidates = [m for m in remaining.live_voters if m.id in status.statuses and m.id not in corrupt]
     candidates = [m for m in candidates if m.id != context.member_id]
     return max(candidates, key=preference, default=None)
 

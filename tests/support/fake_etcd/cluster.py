@@ -19,6 +19,7 @@ from memberflow.membership.verdicts import quorum
 
 READY = 0.9
 CLUSTER_ID = "feed"
+REVISION = 100
 
 T = TypeVar("T")
 
@@ -40,12 +41,20 @@ class FakeMember:
     match: int = 0
     # The client port accepts requests but never responds: the process is frozen, or blocked after a snapshot.
     unresponsive: bool = False
+    # The disk hangs: the member responds to Status, but acknowledges no new entry.
+    stalled: bool = False
+    # How far its revision is from that of a member with the right data.
+    revision_offset: int = 0
     # Requests received while frozen.
     buffer: list[Callable[[], object]] = field(default_factory=list)
 
     @property
     def frozen(self) -> bool:
         return self.unresponsive and not self.alive
+
+    @property
+    def acknowledges(self) -> bool:
+        return self.alive and not self.stalled
 
     @property
     def row(self) -> Member:
@@ -89,6 +98,8 @@ class FakeCluster:
         with self.lock:
             member = self.members[member_id]
             member.name, member.alive = name, True
+            if self.leader:  # it copies the leader's data
+                member.revision_offset = self.members[self.leader].revision_offset
             self._elect()
 
     def kill(self, member_id: str) -> None:
@@ -102,6 +113,12 @@ class FakeCluster:
         with self.lock:
             member = self.members[member_id]
             member.alive, member.unresponsive = False, True
+            self._elect()
+
+    def stall(self, member_id: str) -> None:
+        """Hang a member's disk. A stalled leader stops sending heartbeats, so another one is elected."""
+        with self.lock:
+            self.members[member_id].stalled = True
             self._elect()
 
     def revive(self, member_id: str) -> None:
@@ -131,7 +148,7 @@ class FakeCluster:
         return [m for m in self.members.values() if not m.is_learner]
 
     def has_quorum(self) -> bool:
-        return sum(m.alive for m in self.voters()) >= quorum(len(self.voters()))
+        return sum(m.acknowledges for m in self.voters()) >= quorum(len(self.voters()))
 
     def add_learner(self, peer_urls: tuple[str, ...]) -> Member:
         voters = self.voters()
@@ -193,7 +210,7 @@ class FakeCluster:
             return
         if member is None or member.is_learner:
             raise etcd_error(Kind.BadLeaderTransferee, "FAILED_PRECONDITION")
-        if not member.alive or not self.has_quorum():
+        if not member.acknowledges or not self.has_quorum():
             raise EtcdError(
                 Kind.TimeoutLeaderTransfer, "etcdserver: request timed out, leader transfer took too long", "UNKNOWN"
             )
@@ -206,7 +223,7 @@ class FakeCluster:
     def sync(self) -> None:
         """Replicate the leader's log to all live members. A learner needs two calls to catch up."""
         for member in self.members.values():
-            if member.alive and self.has_quorum():
+            if member.acknowledges and self.has_quorum():
                 done = not member.is_learner or member.match > 0
                 member.match = self.index if done else self.index // 2
 
@@ -245,7 +262,7 @@ class FakeCluster:
         self.index += 1
         change()
         for voter in self.voters():
-            if voter.alive:
+            if voter.acknowledges:
                 voter.match = self.index
         if not self.has_quorum():
             self.lost_quorum.append(str(self.applied[-1:]))
@@ -253,7 +270,7 @@ class FakeCluster:
 
     def _elect(self) -> None:
         """Elect a new leader if the current one is down. A live leader without quorum does not step down yet."""
-        alive = [m.id for m in self.voters() if m.alive]
+        alive = [m.id for m in self.voters() if m.acknowledges]
         if self.leader not in alive:
             self.leader = alive[0] if self.has_quorum() and alive else ""
             self.term += 1

@@ -10,8 +10,9 @@ from memberflow.membership.credentials import Credentials
 from memberflow.membership.errors import ClusterUnreachable, WrongCluster
 from memberflow.membership.etcd_errors import EtcdError, Kind
 from memberflow.membership.model import Alarm, ClusterStatus, Member, MemberStatus, RaftProgress
+from memberflow.membership.revisions import find_revision_conflicts
 from memberflow.membership.verdicts import Warn
-from support.fake_etcd.cluster import FakeCluster, FakeMember
+from support.fake_etcd.cluster import REVISION, FakeCluster, FakeMember
 
 LOCALHOST = frozenset({"127.0.0.1", "::1"})
 
@@ -56,10 +57,10 @@ class FakeEtcd:
                 members=members,
                 statuses=statuses,
                 unresponsive={m.id: "not alive" for m in members if m.id not in statuses},
-                readers=tuple(sorted(m.id for m in queried if m.alive and not m.is_learner)),
+                readers=tuple(sorted(m.id for m in queried if self._serves_reads(m))),
                 progress=self._progress(),
                 up_via_leader=tuple(
-                    m.id for m in cluster.voters() if m.id not in statuses and m.alive and cluster.leader
+                    m.id for m in cluster.voters() if m.id not in statuses and m.acknowledges and cluster.leader
                 ),
             )
 
@@ -67,8 +68,29 @@ class FakeEtcd:
         pairs = {pair for pair in self.cluster.disconnected if set(pair) <= status.statuses.keys()}
         return replace(status, disconnected=tuple(sorted(pairs)))
 
+    def with_health(self, status: ClusterStatus, learner_id: str = "") -> ClusterStatus:
+        if not status.leader:
+            return status
+        with self.cluster.lock:
+            if not self.cluster.has_quorum():
+                raise ClusterUnreachable("the cluster did not commit a raft entry")
+            self.cluster.commit()
+            member_ids = {learner_id, *(m.id for m in status.voters)} & status.statuses.keys()
+            members = [m for m in self.cluster.members.values() if m.id in member_ids]
+            revisions = {m.id: REVISION + m.revision_offset for m in members if not m.stalled}
+            return replace(
+                status,
+                stalled=tuple(sorted(m.id for m in members if m.stalled)),
+                revisions=revisions,
+                revision_conflicts=find_revision_conflicts([revisions, revisions]),
+            )
+
     def failed_snapshot_sends(self, member_id: str) -> int:
         return 0
+
+    def _serves_reads(self, member: FakeMember) -> bool:
+        """Return whether the member serves a linearizable read. A stalled one does until the next entry."""
+        return member.alive and not member.is_learner and not (member.stalled and member.match < self.cluster.index)
 
     def _progress(self) -> dict[str, RaftProgress]:
         members = self.cluster.members.values()
@@ -148,6 +170,7 @@ class FakeEtcd:
             0,
             reports_learner,
             urls=urls,
+            revision=REVISION + member.revision_offset,
             alarms=tuple(Alarm(i, "NOSPACE") for i in sorted(cluster.full)),
         )
 

@@ -1,0 +1,148 @@
+"""
+The health check, which tests what members do instead of believing what they report.
+
+A member whose disk hangs still responds to Status, and may even report the latest raft index. In an idle cluster it
+also serves linearizable reads, until a new entry has to be written. So the check commits an entry first.
+
+A revision is read with a linearizable MemberList followed by Status. Unlike a Range, that needs no permission on any
+key, and works while a CORRUPT alarm is active. Status reads the revision before the raft indexes
+(server/etcdserver/api/v3rpc/maintenance.go), so its revision never reflects an entry beyond its raft index.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Collection
+from dataclasses import replace
+from typing import Any
+
+from memberflow.etcd import parsing
+from memberflow.etcd.errors import is_timeout
+from memberflow.etcd.rpc import Responses
+from memberflow.etcd.status_check import (
+    LINEARIZABLE_LIST_REQUEST,
+    REQUEST_TIMEOUT,
+    STATUS_REQUEST,
+    ReadFunction,
+    successful,
+)
+from memberflow.etcd.stubs import rpc_pb2
+from memberflow.membership.errors import ClusterUnreachable, MemberflowError, WrongMember
+from memberflow.membership.etcd_errors import AUTH_ERRORS, EtcdError, Kind, has_kind
+from memberflow.membership.model import ClusterStatus, MemberStatus
+from memberflow.membership.revisions import find_revision_conflicts
+
+ALARM_LIST_REQUEST = rpc_pb2.AlarmRequest(action=rpc_pb2.AlarmRequest.GET)
+
+# Writes between two readings can hide an offset, so a busy cluster is read repeatedly: up to this many rounds, and no
+# round starts later than this many seconds after the commit. Once a conflict is known, more rounds are spent on finding
+# out which members agree.
+MAX_ROUNDS = 5
+MAX_ROUNDS_AFTER_CONFLICT = 20
+SAMPLING_PERIOD = 1.5
+# Seconds between polls of a learner's applied index.
+APPLY_POLL_INTERVAL = 0.01
+
+
+class HealthCheck:
+    """One health check of the voters in `status`, and of the learner with `learner_id` unless that is empty."""
+
+    def __init__(self, read: ReadFunction, status: ClusterStatus, learner_id: str = "") -> None:
+        self._read = read
+        self._status = status
+        # A voter that knows of no leader is cut off, which the status check has already found.
+        self._voter_ids = [m.id for m in status.voters if m.id in status.statuses and status.statuses[m.id].leader]
+        self._learner_id = learner_id if learner_id in status.statuses else ""
+        #: Why a member dropped out of the check, by member ID.
+        self._errors: dict[str, MemberflowError] = {}
+        #: The revisions by member ID, in the order that `find_revision_conflicts` requires.
+        self._readings = [{i: s.revision for i, s in status.statuses.items() if i in (*self._voter_ids, learner_id)}]
+
+    def run(self) -> ClusterStatus:
+        """Return the status with the evidence filled in. Raises ClusterUnreachable if the check is inconclusive."""
+        self._commit()
+        deadline, revisions = time.monotonic() + SAMPLING_PERIOD, self._readings[0]
+        for rounds in range(1, MAX_ROUNDS_AFTER_CONFLICT + 1):
+            previous, revisions = revisions, self._read_round()
+            conflicts = find_revision_conflicts(self._readings)
+            is_idle = revisions.items() <= previous.items()
+            # A stalled member uses up the period in the first round, and the others still need a second one.
+            is_late = rounds > 1 and time.monotonic() > deadline
+            if is_idle or is_late or (rounds >= MAX_ROUNDS and not conflicts):
+                break
+        status = self._status
+        stalled = {i for i, error in self._errors.items() if is_timeout(error)}
+        # Any other error shows only that this worker has just lost contact with the member.
+        lost = {i: str(error) for i, error in self._errors.items() if i not in stalled}
+        lost_voters = lost.keys() & {m.id for m in status.live_voters} - set(status.up_via_leader)
+        return replace(
+            status,
+            statuses={i: s for i, s in status.statuses.items() if i not in lost},
+            unresponsive=status.unresponsive | lost,
+            unknown_voters=tuple(sorted({*status.unknown_voters, *lost_voters})),
+            stalled=tuple(sorted(stalled)),
+            revisions={i: revision for reading in self._readings[1:] for i, revision in reading.items()},
+            revision_conflicts=conflicts,
+        )
+
+    def _commit(self) -> None:
+        """Commit a raft entry through a voter that has just served a read, preferably the leader."""
+        readers = [i for i in self._voter_ids if i in self._status.readers] or self._voter_ids
+        member_id = self._status.leader if self._status.leader in readers else readers[0]
+        error = self._query([member_id], "Alarm", ALARM_LIST_REQUEST, REQUEST_TIMEOUT)[member_id]
+        if has_kind(error, *AUTH_ERRORS):
+            raise error
+        if isinstance(error, MemberflowError):
+            failure = ClusterUnreachable(f"the cluster did not commit a raft entry ({error})")
+            failure.hint = "try again, because a new leader may be elected. If it persists, check the voters' disks"
+            raise failure
+
+    def _read_round(self) -> dict[str, int]:
+        """Read the revision of each member that has not dropped out, and return them by member ID."""
+        voter_ids = [i for i in self._voter_ids if i not in self._errors]
+        # A voter that is not among the readers has already had one full timeout in the status check.
+        timeout = REQUEST_TIMEOUT if set(voter_ids) <= set(self._status.readers) else REQUEST_TIMEOUT / 2
+        readers = self._drop_failed(self._query(voter_ids, "MemberList", LINEARIZABLE_LIST_REQUEST, timeout))
+        statuses = self._read_statuses(readers, timeout)
+        if not statuses or (self._errors and any(s.term > self._status.term for s in statuses.values())):
+            raise ClusterUnreachable("the voters stopped serving reads during the health check, as in an election")
+        revisions = self._record(statuses)
+        if self._learner_id and self._learner_id not in self._errors:
+            revisions = revisions | self._record(self._read_learner(max(s.raft_index for s in statuses.values())))
+        return revisions
+
+    def _read_learner(self, index: int) -> dict[str, MemberStatus]:
+        """Read the learner's status once it has applied the entry at `index`. It serves no linearizable reads."""
+        learner_id, deadline = self._learner_id, time.monotonic() + REQUEST_TIMEOUT
+        while statuses := self._read_statuses([learner_id], deadline - time.monotonic()):
+            if statuses[learner_id].applied_index >= index:
+                # The revision in that response was read before the index, so it may be older.
+                return self._read_statuses([learner_id], REQUEST_TIMEOUT / 2)
+            time.sleep(APPLY_POLL_INTERVAL)
+            if time.monotonic() >= deadline:
+                self._errors[learner_id] = EtcdError(Kind.DeadlineExceeded, f"entry {index} was not applied")
+                break
+        return {}
+
+    def _record(self, statuses: dict[str, MemberStatus]) -> dict[str, int]:
+        self._readings.append({i: status.revision for i, status in statuses.items()})
+        return self._readings[-1]
+
+    def _read_statuses(self, member_ids: Collection[str], timeout: float) -> dict[str, MemberStatus]:
+        responses = self._drop_failed(self._query(member_ids, "Status", STATUS_REQUEST, timeout))
+        return {i: parsing.read_status(response) for i, response in responses.items()}
+
+    def _drop_failed(self, responses: Responses) -> dict[str, Any]:
+        self._errors |= {i: error for i, error in responses.items() if isinstance(error, MemberflowError)}
+        return successful(responses)
+
+    def _query(self, member_ids: Collection[str], method: str, request: Any, timeout: float) -> Responses:
+        """Send a read to these members, and return each response or error by member ID."""
+        urls = {i: self._status.statuses[i].urls[0] for i in member_ids}
+        by_url = self._read(urls.values(), method, request, timeout)
+        by_url = parsing.reject_other_clusters(by_url, int(self._status.cluster_id, 16))
+        responses = {i: by_url[url] for i, url in urls.items()}
+        for i, response in successful(responses).items():
+            if parsing.hex_id(response.header.member_id) != i:
+                responses[i] = WrongMember(f"{urls[i]} responds as member {response.header.member_id:x}")
+        return responses

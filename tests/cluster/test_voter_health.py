@@ -1,0 +1,90 @@
+"""Members that report good health, but do not keep up with the log, have the wrong data, or cannot be dialed."""
+
+from __future__ import annotations
+
+from memberflow.membership.codes import Code
+from memberflow.membership.failures import Failure
+from support.faults.disks import diverge, hung_disk, make_leader
+from support.harness.core import eventually, follower
+
+
+def states(harness, cluster) -> dict[str, str]:
+    """Return each member's state in `memberflow status`, by name."""
+    result = harness.run("status", cluster.name, "--json")
+    assert result.code == 0, result
+    return {member["name"]: member["state"] for member in result.json["status"]["members"]}
+
+
+def assert_refused(result, failure: Failure) -> None:
+    assert (result.code, failure in result.stdout) == (5, True), result
+
+
+def test_stalled_voters_do_not_count_and_can_be_replaced(harness):
+    cluster = harness.cluster(5)
+    leader = cluster.leader()
+    first, second, healthy, _ = (m for m in cluster.members if m is not leader)
+    assert set(states(harness, cluster).values()) == {"healthy"}
+    assert cluster.remove(healthy.name, "--dry-run").wait().code == 0
+    with hung_disk(first), hung_disk(second):
+        found = states(harness, cluster)
+        assert {name for name in found if found[name] == "stalled"} == {first.name, second.name}, found
+        assert_refused(cluster.remove(healthy.name, "--force").wait(), Failure.QUORUM_AT_RISK)
+        replacement = cluster.replace(first.name, cluster.new_member())
+        replacement.start_member()
+        result = replacement.wait()
+        assert (result.code, result.json["outcome"]) == (0, "replaced"), result
+        assert cluster.changes()[0].method == "MemberRemove"
+        assert cluster.accepts_writes()
+
+
+def test_diverged_leader_is_reported_and_never_copied(harness):
+    cluster = harness.cluster(fresh=True, stable=False)
+    good, _, odd = cluster.members
+    assert set(states(harness, cluster).values()) == {"healthy"}
+    diverge(cluster, odd)
+    make_leader(cluster, odd)
+    assert states(harness, cluster) == {"etcd-1": "healthy", "etcd-2": "healthy", "etcd-3": "diverged"}
+    doctor = harness.run("doctor", "--json")
+    assert (doctor.code, doctor.json["checks"][0]["code"]) == (1, Code.VOTERS_DIVERGED), doctor
+    assert_refused(cluster.replace(good.name, cluster.new_member()).wait(), Failure.DATA_DIVERGED)
+    assert not cluster.changes()
+    replacement = cluster.replace(odd.name, cluster.new_member())
+    replacement.start_member()
+    result = replacement.wait()
+    assert (result.code, result.json["outcome"]) == (0, "replaced"), result
+    applied = [request.method for request in cluster.changes() if request.code == "OK"]
+    assert applied == ["MoveLeader", "MemberRemove", "MemberAdd", "MemberPromote"]
+    assert set(states(harness, cluster).values()) == {"healthy"}
+
+
+def test_diverged_learner_is_not_promoted(harness):
+    cluster = harness.cluster(fresh=True)
+    new = cluster.new_member()
+    join = cluster.join(new, "--hold-before", "promote")
+    join.start_member()
+    eventually(lambda: harness.held(cluster.workflow_id(new)), "the join to wait for approval")
+    diverge(cluster, new)
+    harness.resume(cluster.workflow_id(new))
+    result = join.wait()
+    assert (result.json["outcome"], Failure.DATA_DIVERGED in result.stdout) == ("rolled-back", True), result
+    assert not cluster.sent("MemberPromote")
+
+
+def test_undialable_learner_is_not_promoted_with_long_election_timeout(harness):
+    """The voters report the connection as active until their first attempt to dial times out, after 11 s."""
+    cluster = harness.cluster(hosts=True, stable=False, flags=("--election-timeout=10000", "--heartbeat-interval=1000"))
+    new = cluster.new_member()
+    with cluster.hosts.blackholed(new.peer_port):
+        cluster.hosts.cut(*((m.name, new.name) for m in cluster.members if m is not new))
+        join = cluster.join(new)
+        join.start_member()
+
+        def has_verdict() -> bool:
+            is_waiting = Code.PEERS_DISCONNECTED in harness.wait_codes(cluster.workflow_id(new))
+            return is_waiting or bool(cluster.sent("MemberPromote"))
+
+        eventually(has_verdict, "the voters to give up dialing")
+        assert not cluster.sent("MemberPromote")
+    cluster.hosts.reconnect(new.name, follower(cluster).name)
+    result = join.wait()
+    assert (result.code, result.json["outcome"]) == (0, "promoted"), result

@@ -1,0 +1,67 @@
+"""Faults of a member's storage: a disk that hangs, and data that differs from the other members'."""
+
+from __future__ import annotations
+
+import re
+import shutil
+import subprocess
+from collections.abc import Iterator
+from contextlib import closing, contextmanager
+from pathlib import Path
+
+from memberflow.etcd.stubs import rpc_pb2
+from memberflow.local.etcd_cluster import LocalMember
+from support.harness.core import Cluster, eventually
+from support.harness.etcd_tools import skip_unavailable
+
+
+@contextmanager
+def hung_disk(member: LocalMember) -> Iterator[None]:
+    """Hold the member's `fdatasync` calls until the block exits. Requires strace, and permission to trace."""
+    if not shutil.which("strace"):
+        skip_unavailable("strace is not installed")
+    assert member.process
+    pid = member.process.pid
+    command = ["strace", "-qqf", "-o/dev/null", "-etrace=fdatasync", "-einject=fdatasync:delay_enter=600s", f"-p{pid}"]
+    with subprocess.Popen(command) as tracer:
+
+        def is_attached() -> bool:
+            threads = Path(f"/proc/{pid}/task").glob("*/status")
+            return all(f"TracerPid:\t{tracer.pid}\n" in thread.read_text() for thread in threads)
+
+        try:
+            eventually(is_attached, "strace to attach", 10, 0.02)
+            yield
+        finally:
+            tracer.kill()
+
+
+def diverge(cluster: Cluster, *odd: LocalMember, writes: int = 30) -> None:
+    """
+    Leave the `odd` members `writes` revisions behind the others at the same raft index, as a bad restore does.
+
+    After the writes, each odd member is stopped, and the writes are hidden in its database by changing the last byte of
+    their bucket's name. etcd then creates an empty bucket, and its consistent index keeps it from applying them again.
+    """
+    cluster.single_use = True
+    with closing(cluster.client(cluster.leader())) as client:
+        for number in range(writes):
+            client.put(f"{number}", "value")
+    for member in odd:
+        with closing(cluster.client(member)) as client:
+            request = rpc_pb2.RangeRequest(key=str(writes - 1).encode(), serializable=True)
+            eventually(lambda c=client, r=request: c.kvstub.Range(r, timeout=5).count, "the last write")
+        member.stop()
+        database = member.directory / "data" / "member" / "snap" / "db"
+        content, buckets = re.subn(rb"key(?=.{16,4096}?lease)", b"kez", database.read_bytes(), flags=re.DOTALL)
+        assert buckets
+        database.write_bytes(content)
+        cluster.revive(member)
+
+
+def make_leader(cluster: Cluster, member: LocalMember) -> None:
+    """Transfer leadership to this voter."""
+    request = rpc_pb2.MoveLeaderRequest(targetID=int(cluster.id_of(member), 16))
+    with closing(cluster.client(cluster.leader())) as client:
+        client.maintenancestub.MoveLeader(request, timeout=10)
+    eventually(lambda: cluster.leader() is member, f"{member.name} to lead")
