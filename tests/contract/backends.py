@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from contextlib import AbstractContextManager, contextmanager
+
 from memberflow.etcd.client import EtcdClient
 from memberflow.membership.etcd import ConnectionConfig, Etcd
 from memberflow.membership.etcd_errors import EtcdError, Kind
 from memberflow.membership.model import ClusterStatus, Member, build_member_env
 from support.fake_etcd.cluster import FakeCluster
 from support.fake_etcd.etcd import FakeEtcd
+from support.faults.disks import diverge, hung_disk
 from support.harness.core import Cluster, eventually
 from support.harness.relay import Fault
 
@@ -50,6 +54,15 @@ class FakeBackend:
         """Raise the NOSPACE alarm for the member."""
         self.cluster.full.add(member_id)
 
+    @contextmanager
+    def hung_disk(self, member_id: str) -> Iterator[None]:
+        self.cluster.stall(member_id)
+        yield
+        self.cluster.members[member_id].stalled = False
+
+    def diverge(self, member_id: str) -> None:
+        self.cluster.members[member_id].revision_offset = -30
+
 
 class RealBackend:
     """A harness cluster of real etcd processes on loopback."""
@@ -90,6 +103,12 @@ class RealBackend:
     def fill(self, member_id: str) -> None:
         """Raise the NOSPACE alarm for the member."""
         self._cluster.set_alarm(member_id, "NOSPACE")
+
+    def hung_disk(self, member_id: str) -> AbstractContextManager[None]:
+        return hung_disk(self._by_id[member_id])
+
+    def diverge(self, member_id: str) -> None:
+        diverge(self._cluster, self._by_id[member_id])
 
 
 Backend = FakeBackend | RealBackend

@@ -124,6 +124,14 @@ def freeze_follower(testbed: Testbed, timing: FaultTiming) -> None:
     testbed.freeze_member(testbed.any_follower(), timing.seconds)
 
 
+def hang_follower_disk(testbed: Testbed, timing: FaultTiming) -> None:
+    testbed.hang_disk(testbed.any_follower(), timing.seconds)
+
+
+def hang_leader_disk(testbed: Testbed, timing: FaultTiming) -> None:
+    testbed.hang_disk(testbed.cluster.leader(), timing.seconds)
+
+
 def isolate_worker(testbed: Testbed, timing: FaultTiming) -> None:
     """Make every member unreachable from the worker for a while."""
     methods = ("Status", "MemberList", timing.method, "GET /debug/vars")
@@ -149,4 +157,6 @@ FAULTS = {
     "recipient frozen": ChaosFault(freeze_recipient, shows_rpc=True, takes_member_down=True),
     "leader killed": ChaosFault(kill_leader_after_delay, takes_member_down=True),
     "follower frozen": ChaosFault(freeze_follower, takes_member_down=True),
+    "follower's disk hangs": ChaosFault(hang_follower_disk, takes_member_down=True),
+    "leader's disk hangs": ChaosFault(hang_leader_disk, takes_member_down=True),
 }

@@ -7,6 +7,8 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from memberflow.local.etcd_cluster import LocalMember
+from memberflow.membership.codes import Code
+from memberflow.membership.failures import Failure
 from memberflow.messages.ids import change_id
 from support.checks.write_load import MAX_ELECTION_OUTAGE
 from support.harness.core import Command, CommandResult, Join, eventually
@@ -199,6 +201,11 @@ def _check_guarantees(
     if lost := testbed.writes.lost(first_write):
         result.violations.append(f"{len(lost)} acknowledged writes were lost")
     result.violations += leaked_workflows(testbed)
+    # No fault changes a member's data, so every report of divergence is either false or a bug in etcd.
+    outputs = [change.result for change in changes if change.result]
+    outputs.append(testbed.harness.run("status", testbed.cluster.name, "--json"))
+    if any(code in output.stdout for output in outputs for code in (Code.VOTERS_DIVERGED, Failure.DATA_DIVERGED)):
+        result.violations.append("divergence was reported")
     for learner in after_healing.learners:  # as memberflow's hint tells the operator to
         testbed.harness.run("remove", testbed.cluster.name, learner)
     testbed.prepare_for_next_change()

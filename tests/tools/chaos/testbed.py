@@ -5,6 +5,7 @@ from __future__ import annotations
 import signal
 import time
 from collections.abc import Callable
+from contextlib import ExitStack
 from itertools import cycle
 from threading import Thread
 from typing import Any
@@ -13,6 +14,7 @@ from temporalio.service import RPCError
 
 from memberflow.local.etcd_cluster import LocalMember
 from support.checks.acknowledged_writes import AcknowledgedWrites
+from support.faults.disks import hung_disk
 from support.harness.clock_skew import skewed_clock_env
 from support.harness.core import Harness, eventually
 from support.harness.relay import RecordedRequest
@@ -90,6 +92,11 @@ class Testbed:
     def freeze_member(self, member: LocalMember, seconds: float) -> None:
         member.freeze()
         self.schedule(seconds, member.thaw)
+
+    def hang_disk(self, member: LocalMember, seconds: float) -> None:
+        fault = ExitStack()
+        fault.enter_context(hung_disk(member))
+        self.schedule(seconds, fault.close)
 
     # ---- Current state ----
 
