@@ -57,7 +57,7 @@ def test_learner_that_voters_cannot_dial_is_not_promoted(harness, blackholed):
         expected = f"cannot reach {new.name} at its peer URL {new.peer_url}"
         eventually(lambda: expected in join.command.stderr_so_far(), "the join to report the disconnected peers")
         assert "learner" in cluster.roles().values()
-    cluster.hosts.reconnect(new.name, cluster.leader().name)
+    cluster.hosts.reconnect(new.name, follower(cluster).name)
     result = join.wait()
     assert (result.code, result.json["outcome"]) == (0, "promoted"), result
 
