@@ -11,7 +11,7 @@ from activities.clusters_file import Clusters
 from activities.failures import as_application_errors
 from activities.heartbeat import heartbeating
 from activities.past_changes import check_status_and_identity
-from activities.peer_urls import check_url_spelling, normalize_peer_urls
+from activities.peer_urls import normalize_peer_urls, note_equivalent_peer_urls
 from activities.preflight import check_operation, with_recheck
 from activities.status_checks import is_fatal_at_first_check
 from activities.temporal_client import TemporalClient
@@ -75,7 +75,7 @@ class ApplyActivities:
             *(
                 check
                 for requested, normalized in zip(request.members, members, strict=True)
-                for check in check_url_spelling(requested.name, requested.peer_urls, normalized.peer_urls)
+                for check in note_equivalent_peer_urls(requested.name, requested.peer_urls, normalized.peer_urls)
             ),
             *_check_new_members_are_distinct(etcd, status, plan, members, self._clusters.allow(cluster)),
             *_check_plan_allowed(request, plan, self._clusters.allow(cluster)),

@@ -46,7 +46,7 @@ def normalize_peer_urls(etcd: Etcd, status: ClusterStatus, peer_urls: tuple[str,
     return tuple(dict.fromkeys(chain.from_iterable(map(normalize, peer_urls))))
 
 
-def check_url_spelling(name: str, requested: tuple[str, ...], normalized: tuple[str, ...]) -> tuple[Check, ...]:
+def note_equivalent_peer_urls(name: str, requested: tuple[str, ...], normalized: tuple[str, ...]) -> tuple[Check, ...]:
     """Return an informational check if etcd spells the member's peer URLs differently from the request."""
     if requested == normalized:
         return ()
