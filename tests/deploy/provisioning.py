@@ -132,7 +132,8 @@ class Host:
         )
         pid = self.directory / f"{member.name}.pid"
         script.write_text(
-            f"#!/bin/sh\nset -a && . {env_file} && exec setsid {etcd} >{self.directory}/etcd.log 2>&1 &\necho $! >{pid}\n"
+            f"#!/bin/sh\nset -a && . {env_file} && exec setsid {etcd} >{self.directory}/etcd.log 2>&1 &\n"
+            f"echo $! >{pid}\n"
         )
         script.chmod(0o755)
         return script
