@@ -38,6 +38,9 @@ T = TypeVar("T")
 
 # All durations are in seconds.
 _DISK_POLL_INTERVAL = 0.2
+_CANCEL_TIMEOUT = 3.0
+# Data that appears while waiting may be a copy in progress, and etcd must not start on half of it.
+_DATA_QUIET_PERIOD = 10.0
 # The interval between observations is a tenth of the time that the current wait has lasted, within these bounds.
 _MIN_INTERVAL, _MAX_INTERVAL = 0.5, 10.0
 # A change that ends without this member having started is submitted again after a delay that doubles each time.
@@ -54,6 +57,7 @@ class Boot:
         unknown = Reason("the cluster has not been checked yet", code=Code.CHECKING_STATUS)
         self._observed = Observation(cluster, etcd.name, self._join.peer_urls, launch.read_disk(etcd), unknown)
         self._client: Client | None = None
+        self._has_seen_cluster = False
         #: The run that this process last submitted or saw open, until it has ended.
         self._followed: Handle | None = None
         self._change: ChangeStatus | None = None
@@ -61,6 +65,8 @@ class Boot:
         self._request: NewMemberRequest | None = None
         self._request_to_repeat: NewMemberRequest | None = None
         self._has_cancelled = False
+        #: Whether the followed change replaces this member on the assumption that its disk was lost.
+        self._presumes_lost_disk = False
         #: Why no change may be submitted, and the monotonic time until which that holds.
         self._hold: tuple[Reason, float] | None = None
         self._retry_delay = _MIN_RETRY_DELAY
@@ -107,7 +113,8 @@ class Boot:
         change = await self._observe_change(self._client)
         result = await probe(self._client, self._settings, self._join.cluster)
         status = result.status or result.problem
-        if result.may_be_new:
+        self._has_seen_cluster |= result.status is not None
+        if result.may_be_new and not self._has_seen_cluster:
             status = self._suggest_bootstrap(result.problem)
         return replace(self._observed, status=status, policy=result.policy, change=change)
 
@@ -123,6 +130,7 @@ class Boot:
             self._followed, self._hold, self._has_cancelled, self._request_to_repeat = handle, None, False, None
             launch.log(f"following {describe_change(handle.id)}")
         request = self._request
+        self._presumes_lost_disk = isinstance(request, ReplaceRequest) and request.only_if_down
         return OpenChange(
             request.peer_urls,
             member_id=status.view.member_id if status.view and status.has_added else "",
@@ -159,7 +167,8 @@ class Boot:
         marker = launch.marker_path(self._etcd)
         if not self._observed.disk.is_empty:
             hint = f"{self._etcd.data_dir} or the WAL directory holds part of a member's data; check both settings"
-            return replace(problem, hint=f"{hint}. A bootstrap marker has no effect beside a WAL or a database")
+            hint += ". A bootstrap marker has no effect beside a WAL or a database"
+            return replace(problem, hint=f"{hint}: if the very first boot failed, move member/snap aside")
         hint = (
             f"only if this is the cluster's very first boot, run `touch {marker}` on each founding member. This "
             "creates an EMPTY cluster: never do it during an outage"
@@ -181,7 +190,7 @@ class Boot:
 
     async def _act(self, action: Action) -> None:
         if action is Action.RESTART:
-            launch.restart(self._etcd)
+            await self._restart_with_late_data()
         if action is Action.BOOTSTRAP:
             self._bootstrap()
         if action is Action.START:
@@ -190,6 +199,22 @@ class Boot:
             await (self._submit(action) if action in (Action.JOIN, Action.REPLACE) else self._cancel(action))
         except (CommandError, RPCError) as error:
             self._report(_as_reason(error))
+
+    async def _restart_with_late_data(self) -> NoReturn:
+        """Start with data that has appeared while waiting, as after a late mount or while an operator restores it."""
+        if self._followed and self._presumes_lost_disk:
+            launch.log(f"cancelling {describe_change(self._followed.id)}, because this member's data has appeared")
+            try:
+                await asyncio.wait_for(self._followed.cancel(reason="the member's data has appeared"), _CANCEL_TIMEOUT)
+            except (TimeoutError, RPCError):
+                command = f"memberflow cancel {self._join.cluster} {self._join.name}"
+                launch.log(f"warning: the cancellation failed; run `{command}`")
+        launch.log(f"data has appeared; starting etcd once its files have not changed for {_DATA_QUIET_PERIOD:.0f}s")
+        previous = None
+        while (files := launch.snapshot_files(self._etcd)) != previous or not launch.read_disk(self._etcd).has_data:
+            previous = files
+            await asyncio.sleep(_DATA_QUIET_PERIOD)
+        launch.restart(self._etcd)
 
     def _bootstrap(self) -> NoReturn:
         self._etcd.check_bootstrap()
@@ -220,6 +245,7 @@ class Boot:
         self._observed = replace(self._observed, is_joining=True)  # even if the response is lost
         self._followed, _ = await start(self._client, self._settings, request)
         self._has_cancelled, self._waiting_since = False, time.monotonic()
+        self._presumes_lost_disk = action is Action.REPLACE
         launch.log(f"requested: {request.summary}")
 
     async def _cancel(self, action: Action) -> None:

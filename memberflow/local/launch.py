@@ -62,6 +62,16 @@ def read_disk(command: EtcdCommand) -> Disk:
     return Disk(any(name.endswith(".wal") for name in wal_files), has_db, _MARKER in wal_files)
 
 
+def snapshot_files(command: EtcdCommand) -> dict[Path, tuple[int, int]]:
+    """Return the size and change time of each of the member's files, to tell whether they are still being written."""
+    files = {}
+    for path in (*(command.data_dir / "member").rglob("*"), *command.wal_dir.rglob("*")):
+        with suppress(FileNotFoundError):
+            stat = path.stat()
+            files[path] = stat.st_size, stat.st_ctime_ns
+    return files
+
+
 def _list_directory(directory: Path) -> list[str]:
     try:
         return [path.name for path in directory.iterdir()]

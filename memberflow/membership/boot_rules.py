@@ -22,6 +22,9 @@ from memberflow.membership.verdicts import Wait, foreign_learners, replace_comma
 
 # The leader can still report a member as up just after it died. After this many seconds, the report is believed.
 _UP_VIA_LEADER_PROOF = 5.0
+# A member that was never seen running counts as lost after this many seconds, which covers a quick restart of the
+# original if this machine is a clone, and a volume that is mounted slightly late.
+_MIN_DOWNTIME = 15.0
 
 
 class Action(Enum):
@@ -113,7 +116,7 @@ def update_sightings(observed: Observation) -> Sightings:
         previous = Sightings(member.id)
     if member.id in status.statuses:
         return Sightings(member.id, has_responded=True)
-    if member.id in status.up_via_leader:
+    if member.id in status.up_via_leader or (member.is_learner and _raft_state(status, member) == "StateReplicate"):
         since = now if previous.up_via_leader_since is None else previous.up_via_leader_since
         return Sightings(member.id, previous.has_responded or now - since >= _UP_VIA_LEADER_PROOF, since)
     if may_be_running(status, member):
@@ -141,12 +144,15 @@ def decide(observed: Observation) -> Action | Wait:
     [member] = observed.members
     is_ours = change is not None and change.member_id == member.id
     if (member.is_learner or is_ours) and has_never_started(status, member):
+        if _raft_state(status, member) == "StateSnapshot":
+            message = f"the leader is sending a snapshot to {member.label}, which may be running on another machine"
+            return Wait(message, code=Code.POSSIBLE_CLONE)
         return Action.START if is_ours else _follow(change) if change else Action.JOIN
     if (
         change
         and change.presumed_down == member.id
         and observed.sightings.has_responded
-        and member.id in status.statuses
+        and member.id in (*status.statuses, *status.up_via_leader)
     ):
         return Action.WITHDRAW
     if wait := _wait_if_clone(observed, status, member):
@@ -193,7 +199,15 @@ def _wait_if_clone(observed: Observation, status: ClusterStatus, member: Member)
             f"has been down for start_timeout ({format_duration(timeout)})"
         )
         return Wait(message, f"if its data is lost, run `{command}`", code=Code.CLONE_GRACE_PERIOD)
+    if down_for < _MIN_DOWNTIME:
+        message = f"{member.label} is down, and counts as lost if it stays down for {_MIN_DOWNTIME:.0f}s"
+        return Wait(message, code=Code.CLONE_GRACE_PERIOD)
     return None
+
+
+def _raft_state(status: ClusterStatus, member: Member) -> str | None:
+    progress = status.progress.get(member.id)
+    return progress.state if progress else None
 
 
 def _follow(change: OpenChange) -> Wait:

@@ -146,7 +146,7 @@ class Code(StrEnum):
     NO_MEMBER_RESPONDS = "NoMemberResponds"
     #: This machine has no data, but a member with its peer URL is running.
     POSSIBLE_CLONE = "PossibleClone"
-    #: A member with this machine's peer URL was running, and has not yet been down for `start_timeout`.
+    #: A member with this machine's peer URL has not yet been down for long enough to count as lost.
     CLONE_GRACE_PERIOD = "CloneGracePeriod"
     #: It is unclear which member this machine is, or it is a permanent learner.
     IDENTITY_UNCLEAR = "IdentityUnclear"

@@ -93,6 +93,29 @@ def test_a_clone_waits_and_a_lost_disk_is_replaced(harness):
     assert list((original.directory / "data").glob("member.leftover-*/snap/db"))
 
 
+def test_a_late_mount_does_not_evict_the_member(harness):
+    """The replacement is queued behind another change when the data appears."""
+    cluster = harness.cluster(fresh=True)
+    cluster.single_use = True
+    blocker, member = cluster.new_member(), follower(cluster)
+    member_id = cluster.id_of(member)
+    join = cluster.join(blocker)
+    join.member_env()
+    member.kill()
+    data, volume = member.directory / "data", member.directory / "volume"
+    data.rename(volume)
+    process = boot(cluster, member)
+    logs(process, "(Queued)")
+    shutil.rmtree(data)
+    volume.rename(data)
+    logs(process, "because this member's data has appeared")
+    result = harness.run("watch", cluster.name, member.name, "--json")
+    assert result.json["outcome"] == "cancelled", result
+    member.wait_until_serving(60)
+    assert cluster.roles()[member_id] == "voter"
+    assert harness.run("cancel", cluster.name, blocker.name).code == 0
+
+
 def test_a_new_member_joins_with_a_config_file(harness):
     cluster = harness.cluster()
     new = cluster.new_member()

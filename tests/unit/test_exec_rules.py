@@ -15,6 +15,7 @@ from activities.authorization import Authorizer, UntrustedCaller
 from memberflow.local.etcd_command import read_etcd_command
 from memberflow.membership.boot_rules import Action, Observation, OpenChange, Sightings, decide, update_sightings
 from memberflow.membership.disk import Disk
+from memberflow.membership.model import RaftProgress
 from memberflow.membership.reason import Reason
 
 URL = "http://10.0.0.3:2380"
@@ -22,6 +23,8 @@ DOWN = cluster(down=("3",))
 NEW = {"peer_urls": (NEW_URL,)}
 ADDED = {**NEW, "change": OpenChange((NEW_URL,), "9")}
 SEEN = Sightings("3", has_responded=True, down_since=0)
+LONG_DOWN = {"sightings": Sightings("3", down_since=0), "now": 15}
+REPLACING = {"sightings": SEEN, "change": OpenChange((URL,), presumed_down="3")}
 AWAY = Reason("away", code="TemporalUnavailable")
 
 
@@ -39,14 +42,17 @@ AWAY = Reason("away", code="TemporalUnavailable")
         (replace(DOWN, unknown_voters=("3",)), {}, "OldMemberStateUnknown"),
         (DOWN, {"sightings": SEEN, "now": 599}, "CloneGracePeriod"),
         (DOWN, {"sightings": SEEN, "now": 600}, Action.REPLACE),
-        (DOWN, {}, Action.REPLACE),
+        (DOWN, {}, "CloneGracePeriod"),  # the original may be restarting, or this machine's volume may be mounted late
+        (DOWN, LONG_DOWN, Action.REPLACE),
         (DOWN, {"peer_urls": (URL, "http://10.0.0.2:2380")}, "IdentityUnclear"),
-        (cluster(), {"sightings": SEEN, "change": OpenChange((URL,), presumed_down="3")}, Action.WITHDRAW),
+        (cluster(), REPLACING, Action.WITHDRAW),
+        (replace(DOWN, up_via_leader=("3",)), REPLACING, Action.WITHDRAW),
         (cluster(), NEW, Action.JOIN),
         (cluster(3, learner("")), NEW, Action.JOIN),
         (cluster(3, learner("")), ADDED, Action.START),
+        (cluster(3, learner(""), progress={"9": RaftProgress(0, "StateSnapshot")}), ADDED, "PossibleClone"),
         (cluster(3, learner()), ADDED, "PossibleClone"),
-        (cluster(3, learner(), down=("9",), progress={"9": DOWN.progress["3"]}), ADDED, Action.RETRY),
+        (cluster(3, learner(), down=("9",), progress={"9": DOWN.progress["3"]}), ADDED | LONG_DOWN, Action.RETRY),
     ],
 )
 def test_decision(status, fields, expected):
@@ -66,7 +72,7 @@ def test_only_if_down_refuses_a_member_that_may_be_running(status):
     [
         ((cluster(), DOWN, DOWN), Action.REPLACE),
         ((cluster(), DOWN, AWAY, DOWN), "CloneGracePeriod"),  # it may have been up while it could not be observed
-        ((replace(DOWN, up_via_leader=("3",)), DOWN), Action.REPLACE),  # the leader's last word on a dead member
+        ((replace(DOWN, up_via_leader=("3",)), DOWN, DOWN), Action.REPLACE),
         ((*[replace(DOWN, up_via_leader=("3",))] * 2, DOWN), "CloneGracePeriod"),
     ],
 )
@@ -77,6 +83,14 @@ def test_a_member_that_was_running_must_be_seen_down_for_start_timeout(statuses,
         observed = replace(observed, sightings=update_sightings(observed))
     decision = decide(observed)
     assert getattr(decision, "code", decision) == expected
+
+
+def test_a_learner_that_only_the_leader_reaches_counts_as_seen_running():
+    status = cluster(3, learner(), down=("9",), progress={"9": RaftProgress(1, "StateReplicate")})
+    observed = Observation("prod", "etcd-9", (NEW_URL,), Disk(), status)
+    for now in (0, 10):
+        observed = replace(observed, sightings=update_sightings(replace(observed, now=now)))
+    assert observed.sightings.has_responded
 
 
 @pytest.mark.parametrize(
