@@ -185,6 +185,7 @@ _AUTH_MISMATCH_MESSAGE = "invalid auth token (all members must use the same --au
 _READABLE_MESSAGES = {
     "Connection refused": "connection refused",
     "Deadline Exceeded": "request timed out",
+    "Stream removed (Deadline Exceeded)": "request timed out",
     "connection attempt timed out before receiving SETTINGS frame": "connected, but timed out waiting for a response",
     "etcdserver: invalid auth token": _AUTH_MISMATCH_MESSAGE,
     "auth: invalid auth token": _AUTH_MISMATCH_MESSAGE,

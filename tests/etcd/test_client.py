@@ -211,6 +211,7 @@ def test_no_latency_hint_when_quorum_is_lost(etcd_binary, tmp_path, failure):
                     etcd.check_status()
                 assert "round trip" not in f"{caught.value} {caught.value.hint}"
                 assert "restart them" in caught.value.hint
+                assert "Deadline Exceeded" not in str(caught.value)
     finally:
         kill_all(members)
 
