@@ -111,7 +111,7 @@ def test_join_waits_for_foreign_learner(harness, etcdctl):
     cluster.policy = LOOSE
     join, foreign = join_blocked_by_learner(harness, cluster, etcdctl)
     status = harness.run("status", cluster.name, "--json").json
-    assert status["lock"]["holder"] == ""
+    assert status["lock"]["holder"] is None
     etcdctl.remove(cluster, foreign)
     join.start_member()
     result = join.wait()
