@@ -12,7 +12,8 @@ from temporalio import workflow
 from temporalio.worker import Worker
 
 from memberflow.client.errors import CommandError
-from memberflow.client.start import request_differences, request_of, start
+from memberflow.client.runs import read_change_request
+from memberflow.client.start import request_differences, start
 from memberflow.local.processes import clean_environment
 from memberflow.messages.ids import change_id
 from memberflow.messages.requests import JoinRequest
@@ -98,7 +99,7 @@ async def test_member_env_with_shell_command_is_rejected(run_against_forger, tmp
     for result in (join, *env_results):
         assert (result.code, "(initial_cluster: " in result.stderr) == (1, True), result
     assert [result.stdout for result in (join, *env_results[:2])] == ["", "", ""]
-    assert env_results[2].json.keys() == {"error", "hint", "code"}
+    assert env_results[2].json.keys() == {"error", "hint", "code", "reason_code"}
     assert list(tmp_path.iterdir()) == []
 
 
@@ -141,7 +142,7 @@ async def test_request_in_the_memo_is_ignored(temporal):
         task_queue=f"nobody-{uuid4()}",
         memo={"request": honest.model_dump(mode="json")},
     )
-    [difference] = request_differences(honest, await request_of(temporal, change))
+    [difference] = request_differences(honest, await read_change_request(temporal, change))
     assert "http://10.6.6.6:2380" in difference
     await change.terminate()
 
