@@ -65,6 +65,11 @@ class HealthCheck:
         for rounds in range(1, MAX_ROUNDS_AFTER_CONFLICT + 1):
             previous, revisions = revisions, self._read_round()
             conflicts = find_revision_conflicts(self._readings)
+            if rounds == 1 and self._learner_id:
+                # etcd applies committed entries while it writes them to the WAL, so a learner whose disk hangs may
+                # still apply the first one.
+                self._commit()
+                continue
             is_idle = revisions.items() <= previous.items()
             # A stalled member uses up the period in the first round, and the others still need a second one.
             is_late = rounds > 1 and time.monotonic() > deadline

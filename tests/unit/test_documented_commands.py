@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 import shlex
 import tomllib
+from itertools import takewhile
 from pathlib import Path
 
 import pytest
@@ -49,7 +50,8 @@ def test_documented_command_and_options_exist(page, command):
         assert {*name.split("|")} <= {*cli_command.commands}, f"{page}: no such command: {name}"
         cli_command = cli_command.commands[name.partition("|")[0]]
     known = {flag for param in cli_command.params for flag in (*param.opts, *param.secondary_opts)} | {"--help"}
-    used = {word.partition("=")[0] for word in words if word.startswith("--")}
+    own_words = takewhile(lambda word: word != "--", words)  # the rest is the command that `exec` runs
+    used = {word.partition("=")[0] for word in own_words if word.startswith("--")}
     assert used <= known, f"{page}: `memberflow {command}` has unknown options"
 
 
