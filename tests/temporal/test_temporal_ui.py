@@ -85,7 +85,7 @@ async def test_join_is_readable_without_opening_a_payload(harness, temporal):
     assert "- verify-promotion: done" in await current_details(handle)
     summaries = [summary for _, summary in scheduled_activities(harness.executions.history(workflow_id))]
     assert f"Promote {new.name} (attempt 1)" in summaries
-    assert [summary for summary in summaries if new.name not in summary] == ["Run the preflight checks"]
+    assert [summary for summary in summaries if new.name not in summary] == []
     assert not any(set("*`|") & set(summary) for summary in summaries)
 
 
