@@ -35,6 +35,7 @@ def lose_disk(member):
 def votes(cluster, member):
     logs(member.process, "as learner")
     eventually(lambda: cluster.roles()[cluster.id_of(member)] == "voter", "the promotion", 120)
+    eventually(lambda: not cluster.harness.executions.running(cluster.name), "the change to end")
 
 
 def test_first_boot_needs_the_marker_and_an_outage_founds_nothing(harness):
