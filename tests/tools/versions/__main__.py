@@ -63,7 +63,7 @@ def main() -> int:
     parser.add_argument("--build", action="store_true")
     for minor in MINORS:
         latest_binary(minor)
-    if parser.parse_args().build_cluster:
+    if parser.parse_args().build:
         return 0
     lines = [format_row(HEADINGS), format_row(("---",) * len(HEADINGS))]
     print(*lines, sep="\n", flush=True)
