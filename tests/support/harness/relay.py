@@ -71,7 +71,7 @@ class RecordedRequest:
     ended: float | None = None
     #: The request metadata, excluding tokens.
     metadata: tuple[tuple[str, str], ...] = ()
-    #: The peer URLs of a MemberAdd, the member ID of any other membership request, or "" for other requests.
+    #: The peer URLs of a MemberAdd, the member ID of any other membership request, the action of an Alarm, or "".
     subject: str = ""
     #: The ID of the member that a membership request targets. For a MemberAdd, it comes from the response.
     member_id: str = ""
@@ -167,4 +167,6 @@ def _record_of(path: str, request: bytes, context: Any, fault: Fault) -> Recorde
         record.member_id = record.subject = f"{_SUBJECTS[record.method](request):x}"
     if record.method == "MemberAdd":
         record.subject = ",".join(rpc_pb2.MemberAddRequest.FromString(request).peerURLs)
+    if record.method == "Alarm":
+        record.subject = rpc_pb2.AlarmRequest.AlarmAction.Name(rpc_pb2.AlarmRequest.FromString(request).action)
     return record
