@@ -99,14 +99,20 @@ def print_hint(hint: str | None, *, to_stdout: bool = False) -> None:
     if stream.isatty() and len(_EMBEDDED_COMMAND.findall(hint)) > 1:
         for index, part in enumerate(_EMBEDDED_COMMAND.split(f"Next: {hint}")):
             if index % 2:
-                print(f"  {escape_control_chars(part)}", file=stream, flush=True)
+                _print_command(part, stream)
             elif part:
                 _print_wrapped(part, stream, 0)
         return
     match = _TRAILING_COMMAND.fullmatch(hint)
     _print_wrapped(f"Next: {match[1] if match else hint}", stream, 0)
     if match:
-        print(f"  {escape_control_chars(match[2])}", file=stream, flush=True)
+        _print_command(match[2], stream)
+
+
+def _print_command(command: str, stream: TextIO) -> None:
+    """Print an indented command, with shell line continuations if it is wider than the terminal."""
+    line, width = f"  {escape_control_chars(command)}", terminal_width(stream)
+    print(_wrap_command(line, width, indent=4) if width else line, file=stream, flush=True)
 
 
 def print_stderr(text: str, indent: int = 0) -> None:
@@ -142,15 +148,18 @@ def wrap_line(line: str, width: int, indent: int = 0) -> str:
         break_on_hyphens=False,
         drop_whitespace=True,
     )
-    return "\n".join(_wrap_command(wrapped, width) for wrapped in lines).replace(_NO_BREAK_SPACE, " ")
+    return "\n".join(
+        _wrap_command(wrapped.replace(_NO_BREAK_SPACE, " "), width) if _NO_BREAK_SPACE in wrapped else wrapped
+        for wrapped in lines
+    )
 
 
-def _wrap_command(line: str, width: int) -> str:
+def _wrap_command(line: str, width: int, indent: int = 0) -> str:
     """Split a command that is wider than the terminal, ending each line with a backslash."""
-    if len(line) <= width or _NO_BREAK_SPACE not in line:
+    if len(line) <= width:
         return line
     return " \\\n".join(
-        textwrap.wrap(line.replace(_NO_BREAK_SPACE, " "), width - 2, break_long_words=False, break_on_hyphens=False)
+        textwrap.wrap(line, width - 2, subsequent_indent=" " * indent, break_long_words=False, break_on_hyphens=False)
     )
 
 

@@ -51,12 +51,13 @@ def machine(harness, cluster):
 
 
 def test_output_matches_readme(machine, cluster):
-    """Apart from addresses and durations, stdout matches exactly. stderr may have extra lines about retries."""
+    """Apart from addresses, IDs and durations, stdout matches exactly. stderr may have extra lines about retries."""
     new_member, env_file = cluster.new_member("etcd-4"), machine.state / "join.env"
     cluster.members.append(new_member)
     substitutions = {
         **{f"https://10.0.0.1{number}:2379": m.client_url for number, m in enumerate(cluster.members, 1)},
         "https://10.0.0.14:2380": new_member.peer_url,
+        "d283f2918b8c5791": next(m.id for m in cluster.check_status().members if m.name == "etcd-3"),
         "/etc/memberflow/clusters.toml": machine.env["MEMBERFLOW_CLUSTERS"],
         "join.env": str(env_file),
     }

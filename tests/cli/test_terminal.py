@@ -82,10 +82,8 @@ def test_join_lifecycle_and_refused_removals(harness, run_on_terminal, tmp_path)
     assert "(BeingJoined). No changes were made." in text
     code, text = run_on_terminal("remove", name, voter)
     assert (code, text.startswith(f"Error: cannot remove {voter}: 2 voters would remain")) == (5, True), text
-    assert (
-        f"No changes were made. Next: replace it instead with memberflow replace {name} {voter} NAME --peer-url URL"
-        in text
-    )
+    command = f"memberflow replace {name} {cluster.id_of(cluster.members[0])} NAME --peer-url URL"
+    assert f"No changes were made. Next: replace it instead with {command}" in text
     assert run_on_terminal("remove", name, voter, "--dry-run")[1].startswith(
         f"Would be refused: cannot remove {voter}: 2 voters"
     )
