@@ -65,6 +65,16 @@ def access_warnings(access: ConnectionConfig) -> tuple[Reason, ...]:
     return (Reason(message, hint, Code.CREDENTIALS_PROBLEM),)
 
 
+def read_trusted_certificates(ca: Path) -> bytes:
+    """Return the unexpired certificates in `ca` as PEM, or the whole file if there are none. Raises OSError."""
+    pem, now = ca.read_bytes(), datetime.now(UTC)
+    try:
+        certificates = x509.load_pem_x509_certificates(pem)
+    except (ValueError, x509.InvalidVersion):
+        return pem  # the TLS libraries parse more leniently
+    return b"".join(c.public_bytes(Encoding.PEM) for c in certificates if _days_left(c, now) > 0) or pem
+
+
 def format_name(name: x509.Name) -> str:
     """Format a distinguished name as "CN=client, O=Example", with control characters escaped."""
     text = ", ".join(f"{part.rfc4514_attribute_name}={part.value!s}" for part in name)

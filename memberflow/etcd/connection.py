@@ -14,10 +14,14 @@ from contextlib import closing, suppress
 from email.message import Message
 from functools import partial
 from http.client import HTTPConnection, HTTPSConnection
+from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
 
+import grpc
+
 from memberflow.etcd import stubs
+from memberflow.etcd.certificates import read_trusted_certificates
 from memberflow.membership.errors import InvalidConfiguration
 from memberflow.membership.etcd import ConnectionConfig
 from memberflow.membership.etcd_errors import EtcdError, Kind
@@ -53,6 +57,17 @@ _OPTIONS = (
     ("grpc.keepalive_timeout_ms", 5_000),
 )
 
+# The TLS 1.2 cipher suites that gRPC offers. Security level 1 admits 1024-bit RSA keys, as gRPC and Go do.
+_CIPHERS = "ECDHE+AESGCM:ECDHE+CHACHA20:@SECLEVEL=1"
+
+
+class _Etcd3Client(etcd3.Etcd3Client):  # type: ignore[misc]
+    """etcd3's client, without the expired certificates of a CA bundle. gRPC would prefer one to its renewal."""
+
+    def _get_secure_creds(self, ca: Path, key: Path | None, cert: Path | None) -> grpc.ChannelCredentials:
+        key_pem, cert_pem = (path.read_bytes() if path else None for path in (key, cert))
+        return grpc.ssl_channel_credentials(read_trusted_certificates(ca), key_pem, cert_pem)
+
 
 class Connection:
     """
@@ -75,7 +90,7 @@ class Connection:
         self.is_verified = self.context is None
         files = {"ca_cert": access.ca, "cert_cert": access.cert, "cert_key": access.key} if self.context else {}
         try:
-            client = etcd3.client(host=f"[{host}]" if ":" in host else host, port=port, grpc_options=_OPTIONS, **files)
+            client = _Etcd3Client(host=f"[{host}]" if ":" in host else host, port=port, grpc_options=_OPTIONS, **files)
         except (OSError, ValueError) as error:
             raise InvalidConfiguration(f"cannot load the cluster's certificate files: {error}") from error
         generated = stubs.rpc_pb2_grpc
@@ -161,7 +176,10 @@ def tls_context(access: ConnectionConfig) -> ssl.SSLContext:
         context = ssl.create_default_context(cafile=access.ca)
     except (OSError, ValueError) as error:
         raise InvalidConfiguration(f"cannot load ca {access.ca}: {describe_error(error)}") from error
-    # etcd's own clients no longer accept a host name in the CN.
+    # Verify as etcd's own clients do, whatever this Python's defaults are (3.13 adds VERIFY_X509_STRICT). Go does not
+    # enforce RFC 5280's profile, trusts an intermediate CA without its root, and rejects a host name in the CN.
+    context.verify_flags = ssl.VERIFY_X509_TRUSTED_FIRST | ssl.VERIFY_X509_PARTIAL_CHAIN
+    context.set_ciphers(_CIPHERS)
     context.hostname_checks_common_name = False
     if access.cert:
         try:
