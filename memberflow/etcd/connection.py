@@ -84,8 +84,8 @@ class Connection:
             raise EtcdError(Kind.Unreachable, str(error), endpoint=url) from None
         self.url = url
         self.context = tls_context(access) if url.startswith("https://") else None
-        #: The monotonic time at which the last request started.
-        self.last_used = time.monotonic()
+        #: The monotonic times at which the connection was created, and at which its last request started.
+        self.created_at = self.last_used = time.monotonic()
         #: Whether the endpoint's certificate has been verified. Always true without TLS.
         self.is_verified = self.context is None
         files = {"ca_cert": access.ca, "cert_cert": access.cert, "cert_key": access.key} if self.context else {}

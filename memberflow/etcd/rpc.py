@@ -24,6 +24,7 @@ from memberflow.etcd.stubs import rpc_pb2
 from memberflow.membership.errors import InvalidConfiguration, MemberflowError
 from memberflow.membership.etcd import ConnectionConfig
 from memberflow.membership.etcd_errors import AUTH_ERRORS, EtcdError, Kind, has_kind
+from memberflow.membership.names import try_parse_url
 
 # A cluster has a handful of members. A list of thousands is bogus, and must not cause that many connections.
 MAX_URLS = 64
@@ -39,8 +40,11 @@ TOKEN_RETRY_DELAYS = (0.02, 0.1, 0.3)
 # A token older than this many seconds is renewed before a mutation, or when an endpoint that is not a known voter
 # rejects it.
 TOKEN_MAX_AGE = 60.0
+# A connection to a DNS name is replaced when it fails, but only once it is this many seconds old.
+MIN_CONNECTION_AGE = 0.5
 
 _TOKEN_REJECTED = (Kind.InvalidAuthToken, Kind.UserEmpty)
+_CONNECTION_FAILED = (Kind.Unreachable, Kind.ConnectionLost)
 
 S = TypeVar("S")
 T = TypeVar("T")
@@ -115,6 +119,20 @@ class RpcClient:
             raise connection
         return connection
 
+    def resolve_again(self, urls: Iterable[str]) -> list[str]:
+        """
+        Discard the connections to those of `urls` that have a DNS name and are old enough. Return their URLs.
+
+        gRPC resolves a name at most every 30 s, and not at all while it is connected to the old address. That may have
+        gone silent, or belong to another member by now.
+        """
+        connections, cutoff = self._connections, time.monotonic() - MIN_CONNECTION_AGE
+        names = (url for url in urls if (address := try_parse_url(url)) and not address.ip)
+        stale = [url for url in names if url in connections and connections[url].created_at <= cutoff]
+        if stale:
+            self._connections = {url: connection for url, connection in connections.items() if url not in stale}
+        return stale
+
     # ---- Reads ----
 
     def read(
@@ -128,6 +146,10 @@ class RpcClient:
         """
         deadline, used_token = time.monotonic() + timeout, self.token
         responses = self._read_all(urls, method, request, deadline)
+        failed = (url for url, response in responses.items() if has_kind(response, *_CONNECTION_FAILED))
+        if (stale := self.resolve_again(failed)) and time.monotonic() < deadline:
+            retried = self._read_all(stale, method, request, deadline)
+            responses |= {url: result for url, result in retried.items() if not has_kind(result, Kind.DeadlineExceeded)}
         if self._access.username is None:
             return responses
         if failure := self._renew_if_needed(responses, used_token, voters):
