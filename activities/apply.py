@@ -18,6 +18,7 @@ from activities.temporal_client import TemporalClient
 from memberflow.client.changes import pending_removal, read_lock
 from memberflow.membership.allow import Allow, check_allowed
 from memberflow.membership.checks import Check, check_cluster, check_endpoints_after_apply, first_refusal
+from memberflow.membership.clients import check_clients
 from memberflow.membership.codes import Code
 from memberflow.membership.desired_state import ChangePlan, plan_changes
 from memberflow.membership.errors import MemberflowError
@@ -65,9 +66,13 @@ class ApplyActivities:
         plan = plan_changes(status, members, policy, prune=request.prune)
         wait = wait_if_unstable(status) if plan.steps else self._wait_if_removal_pending(cluster, status, members)
         plan_checks: tuple[Check, ...] = ()
+        with_metrics = status
         if plan.steps and not compare_input.cluster_id:
             normalized_request = request.model_copy(update={"members": tuple(members)})
-            plan_checks = check_plan(etcd.with_peer_connectivity(status), plan, normalized_request, policy)
+            with_metrics = etcd.with_peer_connectivity(status)
+            plan_checks = check_plan(with_metrics, plan, normalized_request, policy)
+        old_member_ids = {step.old for step in plan.steps}
+        new_peer_urls = [url for step in plan.steps for url in request.change(step).requested_change.peer_urls]
         checks = (
             *identity_checks,
             *check_cluster(status, cluster),
@@ -80,7 +85,8 @@ class ApplyActivities:
             *_check_new_members_are_distinct(etcd, status, plan, members, self._clusters.allow(cluster)),
             *_check_plan_allowed(request, plan, self._clusters.allow(cluster)),
             *plan_checks,
-            *check_endpoints_after_apply(status, self._clusters.endpoints(cluster), {step.old for step in plan.steps}),
+            *check_clients(with_metrics, old_member_ids, new_peer_urls, clients_updated=request.clients_updated),
+            *check_endpoints_after_apply(status, self._clusters.endpoints(cluster), old_member_ids),
         )
         return CompareResult(
             plan.steps,

@@ -134,7 +134,8 @@ async def _check_reachability(entry: Reachability) -> Reachability:
         return replace(entry, problem=abort.reason)
     if refusal:
         return replace(entry, problem=refusal)
-    cluster_warnings = warnings((*check_cluster(status, cluster), *check_configured_endpoints(status, entry.endpoints)))
+    endpoint_checks = check_configured_endpoints(status, entry.endpoints, cluster)
+    cluster_warnings = warnings((*check_cluster(status, cluster), *endpoint_checks))
     return replace(
         entry,
         members=len(status.members),

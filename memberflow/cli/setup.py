@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import re
 from contextlib import suppress
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Annotated
+
+import typer
 
 from memberflow.cli.app import SET_UP, app, examples, run
 from memberflow.cli.options import Json, NewCluster, Output
@@ -23,16 +26,23 @@ ca = "/etc/etcd/ca.crt"
 cert = "/etc/etcd/client.crt"
 key = "/etc/etcd/client.key"
 """
+# The array of an `endpoints` key in TOML. Its strings and comments may contain brackets.
+_ENDPOINTS_ARRAY = re.compile(r"""endpoints["']?\s*=\s*(\[(?:"[^"]*"|'[^']*'|#[^\n]*\n|[\s,])*\])""")
+
+_Refresh = Annotated[
+    bool, typer.Option("--refresh", help="Update the endpoints of an existing entry to those of the current voters.")
+]
 
 
-@app.command(rich_help_panel=SET_UP, epilog=examples("memberflow setup prod"))
-def setup(cluster: NewCluster, output: Output = None, json: Json = False) -> None:
+@app.command(rich_help_panel=SET_UP, epilog=examples("memberflow setup prod", "memberflow setup prod --refresh"))
+def setup(cluster: NewCluster, refresh: _Refresh = False, output: Output = None, json: Json = False) -> None:
     """
     Add a cluster to the clusters file and verify the connection.
 
     Endpoints and certificates are taken from etcdctl's environment variables (ETCDCTL_ENDPOINTS or
     ETCDCTL_DISCOVERY_SRV, ETCDCTL_CACERT, ETCDCTL_CERT, ETCDCTL_KEY, ETCDCTL_USER), or else from the kube-apiserver
-    manifest on this machine. If the cluster is already in the file, the command only verifies the connection.
+    manifest on this machine. If the cluster is already in the file, the command only verifies the connection, unless
+    you pass --refresh.
     """
     from memberflow.cli.session import local_temporal
 
@@ -41,7 +51,7 @@ def setup(cluster: NewCluster, output: Output = None, json: Json = False) -> Non
         entry.write(entry.detected)
     try:
         local_temporal.ensure_running()
-        run(_verify(entry), json=json, output=output)
+        run(_verify(entry, refresh=refresh), json=json, output=output)
     except KeyboardInterrupt:
         if entry.detected:
             entry.restore()
@@ -105,6 +115,30 @@ class ClusterEntry:
                 USAGE, f"cannot write {self.file}: {error.strerror}", "run the command as the file's owner"
             ) from None
 
+    def set_endpoints(self, endpoints: tuple[str, ...]) -> None:
+        """Rewrite the `endpoints` of the existing table, and nothing else. Raises CommandError with USAGE."""
+        import tomllib
+
+        from memberflow.membership.checks import format_endpoints_setting
+
+        text = self._original or ""
+        expected = tomllib.loads(text)
+        expected["clusters"][self.cluster]["endpoints"] = list(endpoints)
+        setting = format_endpoints_setting(endpoints)
+        problem = "its format is not recognized"
+        # A match may be in a comment or in another table. Parsing the result shows which one is right.
+        for match in _ENDPOINTS_ARRAY.finditer(text):
+            edited = f"{text[: match.start(1)]}{setting.partition(' = ')[2]}{text[match.end(1) :]}"
+            try:
+                if tomllib.loads(edited) == expected:
+                    self._replace(edited)
+                    return
+            except tomllib.TOMLDecodeError:
+                continue
+            except OSError as error:
+                problem = str(error.strerror)
+        raise CommandError(USAGE, f"cannot update {self.file}: {problem}", f"set this for {self.cluster}: `{setting}`")
+
     def restore(self) -> None:
         """Restore the file's original contents."""
         self._replace(self._original or "")
@@ -167,7 +201,8 @@ def _explain_ignored_endpoints(entry: ClusterEntry, error: CommandError) -> Comm
     if detected is None or all(url in entry.original_endpoints for url in detected.endpoints):
         return error
     ignored = f"The endpoints from {detected.source} were ignored, because {entry.cluster} is already in {entry.file}"
-    hint = f"if they belong to {entry.cluster}, update its entry with {format_endpoints_setting(detected.endpoints)}"
+    setting = format_endpoints_setting(dict.fromkeys((*entry.original_endpoints, *detected.endpoints)))
+    hint = f"if they belong to {entry.cluster}, add them to its entry: `{setting}`"
     return CommandError(error.code, f"{error.message}. {ignored}", hint, reason_code=error.reason_code)
 
 
@@ -176,31 +211,36 @@ def _read_if_exists(file: Path) -> str | None:
     return file.read_text("utf-8-sig") if file.exists() else None
 
 
-async def _verify(entry: ClusterEntry) -> int:
-    """Have a worker check the cluster, and print the result. A new entry gets the endpoints of all live voters."""
+async def _verify(entry: ClusterEntry, *, refresh: bool) -> int:
+    """Have a worker check the cluster, and print the result. A new or refreshed entry gets every voter's endpoint."""
     from memberflow.cli.doctor import check_clusters
     from memberflow.cli.session import connect_with_worker
     from memberflow.cli.terminal import print_structured, spinner
     from memberflow.client.errors import DONE
     from memberflow.client.inspect import inspect
-    from memberflow.membership.checks import live_endpoints
+    from memberflow.membership.checks import current_endpoints
 
     cluster, detected = entry.cluster, entry.detected
+    refreshed: tuple[str, ...] = ()
     client, settings = await connect_with_worker()
     async with spinner(f"Checking the status of {cluster}"):
         if detected and detected.endpoints:
             status = (await inspect(client, settings, cluster)).status
             _check_endpoints(cluster, detected.endpoints, status)
-            entry.write(detected.with_endpoints(live_endpoints(status, detected.endpoints)))
+            entry.write(detected.with_endpoints(current_endpoints(status, detected.endpoints)))
+        elif refresh and (configured := tuple(entry.original_endpoints)):
+            endpoints = current_endpoints((await inspect(client, settings, cluster)).status, configured)
+            if set(endpoints) != set(configured):
+                entry.set_endpoints(endpoints)
+                refreshed = endpoints
         async for result in check_clusters(client, settings):
             if result.cluster == cluster and result.level == "fail":
                 raise CommandError(result.exit_code, result.message, result.hint, reason_code=result.code)
         inspection = await inspect(client, settings, cluster)
     voters = [voter.name for voter in inspection.status.voters]
-    if not print_structured(
-        {"cluster": cluster, "file": str(entry.file), "new": detected is not None, "voters": voters}
-    ):
-        _print_result(entry, inspection)
+    fields = {"cluster": cluster, "file": str(entry.file), "new": detected is not None, "refreshed": bool(refreshed)}
+    if not print_structured({**fields, "voters": voters}):
+        _print_result(entry, inspection, refreshed, refresh=refresh)
     return DONE
 
 
@@ -218,13 +258,17 @@ def _check_endpoints(cluster: str, endpoints: tuple[str, ...], status: ClusterSt
     raise CommandError(FAILED, message, "fix ETCDCTL_ENDPOINTS, or set it to those URLs if you mean that cluster")
 
 
-def _print_result(entry: ClusterEntry, inspection: Inspection) -> None:
+def _print_result(entry: ClusterEntry, inspection: Inspection, refreshed: tuple[str, ...], *, refresh: bool) -> None:
     from memberflow.cli.status import cluster_warnings, print_warnings, summarize_health
     from memberflow.cli.terminal import print_stdout
 
     if entry.detected:
         print_stdout(f"Added {entry.cluster} to {entry.file}, using {entry.detected.source}.")
+    elif refreshed:
+        print_stdout(f"Updated the endpoints of {entry.cluster} in {entry.file}: {', '.join(refreshed)}")
+    elif refresh:
+        print_stdout(f"The entry of {entry.cluster} in {entry.file} is up to date.")
     else:
-        print_stdout(f"{entry.cluster} is already in {entry.file}. To regenerate it, delete its entry first.")
+        print_stdout(f"{entry.cluster} is already in {entry.file}. To update its endpoints, use --refresh.")
     print_stdout(f"Cluster {entry.cluster}: {summarize_health(inspection.status)}")
     print_warnings(cluster_warnings(inspection))

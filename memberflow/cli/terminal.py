@@ -27,6 +27,8 @@ _SPINNER_DELAY = 0.7
 _COMMAND = re.compile(r"`[^`]+`")
 _TRAILING_COMMAND = re.compile(r"(.*:) `([^`]+)`", re.DOTALL)
 _EMBEDDED_COMMAND = re.compile(r" ?`(memberflow \w+ [^`]+)`[,.;]? ?")
+# A setting of the clusters file. TOML has no line continuation, so it is never wrapped.
+_SETTING = re.compile(r" *\w+ = \S.*")
 _BYTE_UNITS = {"GB": 1e9, "MB": 1e6, "kB": 1e3}
 _NO_BREAK_SPACE = "\N{NO-BREAK SPACE}"
 
@@ -87,16 +89,16 @@ def error_to_json(error: CommandError) -> dict[str, Any]:
     return {"error": error.message, "hint": error.hint, "code": error.code, "reason_code": error.reason_code or None}
 
 
-def print_hint(hint: str | None, *, to_stdout: bool = False) -> None:
+def print_hint(hint: str | None, *, to_stdout: bool = False, indent: int = 0) -> None:
     """
     Print "Next: <hint>", unless the hint is empty.
 
-    A final command after a colon goes on a line of its own. On a terminal, so does each of several commands.
+    A final command or setting after a colon goes on a line of its own. On a terminal, so does each of several commands.
     """
     if not hint:
         return
     stream = sys.stdout if to_stdout else sys.stderr
-    if stream.isatty() and len(_EMBEDDED_COMMAND.findall(hint)) > 1:
+    if stream.isatty() and not indent and len(_EMBEDDED_COMMAND.findall(hint)) > 1:
         for index, part in enumerate(_EMBEDDED_COMMAND.split(f"Next: {hint}")):
             if index % 2:
                 _print_command(part, stream)
@@ -104,15 +106,17 @@ def print_hint(hint: str | None, *, to_stdout: bool = False) -> None:
                 _print_wrapped(part, stream, 0)
         return
     match = _TRAILING_COMMAND.fullmatch(hint)
-    _print_wrapped(f"Next: {match[1] if match else hint}", stream, 0)
+    _print_wrapped(f"{'':{indent}}Next: {match[1] if match else hint}", stream, indent)
     if match:
-        _print_command(match[2], stream)
+        _print_command(match[2], stream, indent)
 
 
-def _print_command(command: str, stream: TextIO) -> None:
+def _print_command(command: str, stream: TextIO, indent: int = 0) -> None:
     """Print an indented command, with shell line continuations if it is wider than the terminal."""
-    line, width = f"  {escape_control_chars(command)}", terminal_width(stream)
-    print(_wrap_command(line, width, indent=4) if width else line, file=stream, flush=True)
+    line, width = f"{'':{indent + 2}}{escape_control_chars(command)}", terminal_width(stream)
+    if width and not _SETTING.fullmatch(line):
+        line = _wrap_command(line, width, indent + 4)
+    print(line, file=stream, flush=True)
 
 
 def print_stderr(text: str, indent: int = 0) -> None:
@@ -137,7 +141,7 @@ def terminal_width(stream: TextIO) -> int:
 
 def wrap_line(line: str, width: int, indent: int = 0) -> str:
     """Wrap a line to `width` columns. Words are never split, and commands only with a shell line continuation."""
-    if len(line) <= width or not width:
+    if len(line) <= width or not width or _SETTING.fullmatch(line):
         return line
     protected = _COMMAND.sub(lambda match: match[0].replace(" ", _NO_BREAK_SPACE), line)
     lines = textwrap.wrap(
@@ -201,8 +205,8 @@ def print_findings(findings: Iterable[tuple[str, str, str]], *, verbose: bool) -
             passed += 1
             continue
         print_stdout(f"  {label:8} {message}", 11)
-        if hint and label != "ok":
-            print_stdout(f"{'':11}Next: {hint}", 11)
+        if label != "ok":
+            print_hint(hint, to_stdout=True, indent=11)
     if passed:
         print_stdout(f"  {pluralize(passed, 'check')} passed")
 

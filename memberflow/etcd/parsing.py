@@ -23,6 +23,7 @@ _IS_LEARNER = re.compile(rb"\netcd_server_is_learner ([01])\n")
 _ACTIVE_PEER = re.compile(rb'etcd_network_active_peers\{Local="([0-9a-f]+)",Remote="([0-9a-f]+)"\} (\d)')
 _SENT_BYTES = re.compile(rb'etcd_network_peer_sent_bytes_total\{To="([0-9a-f]+)"\} [1-9]')
 _QUOTA = re.compile(rb"\netcd_server_quota_backend_bytes (\S+)")
+_WATCHERS = re.compile(rb"\netcd_debugging_mvcc_watcher_total (\d{1,9}(?:\.\d+)?(?:e\+0\d)?)\n")
 _START_TIME = re.compile(rb"\nprocess_start_time_seconds (\S+)")
 _SNAPSHOT_FAILURES = re.compile(rb'etcd_network_snapshot_send_failures\{To="([0-9a-f]+)"\} (\d+)')
 
@@ -124,6 +125,12 @@ def read_recipients(page: bytes) -> set[str]:
 def read_quota(page: bytes) -> int:
     """Parse a member's --quota-backend-bytes from `/metrics`. Return 0 if the metric is missing."""
     match = _QUOTA.search(page)
+    return int(float(match[1])) if match else 0
+
+
+def read_watchers(page: bytes) -> int:
+    """Parse from `/metrics` how many watchers a member serves. Return 0 if the metric is missing or negative."""
+    match = _WATCHERS.search(page)
     return int(float(match[1])) if match else 0
 
 

@@ -60,6 +60,10 @@ class Code(StrEnum):
     OLD_MEMBER_STATE_UNKNOWN = "OldMemberStateUnknown"
     #: Another open change is removing the member, or may be.
     REMOVAL_PENDING = "RemovalPending"
+    #: Every healthy voter is removed. A host stays the same, but clients need the new member's port.
+    CLIENT_PORTS_CHANGE = "ClientPortsChange"
+    #: A member to be removed serves watchers and no remaining voter does, so clients may know no other endpoint.
+    WATCHERS_ON_OLD_MEMBER = "WatchersOnOldMember"
 
     # ---- The new member ----
 

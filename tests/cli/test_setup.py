@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import json
+import re
 import tomllib
 
 import pytest
@@ -11,6 +13,7 @@ from memberflow.cli.setup import ClusterEntry
 from memberflow.client.errors import CommandError
 from memberflow.local.etcd_detection import DetectedEtcd
 from memberflow.local.processes import free_port
+from support.harness.core import dead_follower
 from support.harness.secure_cluster import PASSWORD, SecureCluster
 
 
@@ -85,7 +88,7 @@ def test_unreachable_existing_entry_suggests_etcdctl_endpoints(machine, cluster)
     message = f"The endpoints from the ETCDCTL_* variables were ignored, because prod is already in {machine.file}"
     assert f"{dead}: " in result.stderr, result
     assert (result.code, message in result.stderr) == (1, True), result
-    assert f'update its entry with endpoints = ["{cluster.access.endpoints[0]}"]' in result.stderr, result
+    assert f'its entry:\n  endpoints = ["{dead}", "{cluster.access.endpoints[0]}"]\n' in result.stderr, result
 
 
 @pytest.mark.parametrize(
@@ -139,3 +142,44 @@ def test_password_file_of_another_entry_is_not_overwritten(tmp_path):
     with pytest.raises(CommandError, match="already used by another cluster"):
         ClusterEntry(file, "prod", before, detected).write(detected)
     assert (file.read_text(), password.read_text()) == (before, "theirs")
+
+
+def test_refresh_drops_removed_member_and_keeps_dead_one(harness):
+    """`doctor` proposes the same list. The rest of the file stays as it is."""
+    cluster, machine = harness.cluster(), Machine(harness)
+    voters, removed = sorted(cluster.endpoints()), f"http://127.0.0.1:{free_port()}"
+    template = "# ours\n[clusters.prod]\nendpoints = {}  # by hand\n[clusters.prod.policy]\nmin_voters = 3\n"
+    file = machine.state / "clusters.toml"
+    machine.env["MEMBERFLOW_CLUSTERS"] = str(file)
+    try:
+        for is_one_down in (False, True):
+            listed = [cluster.leader().advertised, removed]
+            if is_one_down:
+                listed.append(dead_follower(cluster).advertised)
+            file.write_text(template.format(json.dumps(listed)))
+            [hint] = [
+                c["hint"] for c in machine.run("doctor", "--json").json["checks"] if c["code"] == "EndpointsStale"
+            ]
+            assert sorted(re.findall(r'"(http.*?)"', hint)) == voters, hint
+            result = machine.run("setup", "prod", "--refresh")
+            endpoints = tomllib.loads(file.read_text())["clusters"]["prod"]["endpoints"]
+            assert (result.code, sorted(endpoints)) == (0, voters), result
+            assert file.read_text() == template.format(json.dumps(endpoints))
+    finally:
+        machine.destroy()
+
+
+@pytest.mark.parametrize(
+    "template",
+    [
+        '[clusters.a]\nendpoints = ["http://[::1]:1"]\n[clusters.prod]\n# endpoints = []\nendpoints = {}\n',
+        '[clusters]\nprod = {{ "endpoints"={} }}\n',
+        "clusters.prod.endpoints = {}\n",
+    ],
+    ids=["table", "inline table", "dotted key"],
+)
+def test_refresh_rewrites_only_the_endpoints(tmp_path, template):
+    file = tmp_path / "clusters.toml"
+    file.write_text(before := template.format("""[\n  "http://[::1]:1",  # it's [old]\n  'http://b:1',\n]"""))
+    ClusterEntry(file, "prod", before, None).set_endpoints(("http://c:1",))
+    assert file.read_text() == template.format('["http://c:1"]')

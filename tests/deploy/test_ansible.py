@@ -12,7 +12,7 @@ import pytest
 import yaml
 from provisioning import EXAMPLES, PAGE, ROOT, documented_command, run
 
-from support.harness.core import follower
+from support.harness.core import LOOSE, follower
 from support.harness.etcd_tools import skip_unavailable
 
 pytestmark = pytest.mark.timeout(900)  # each playbook run starts about twenty processes
@@ -150,3 +150,16 @@ def test_playbook_requires_replaces_for_reinstalled_host(ansible, host, harness)
     assert replaced.code == 0, replaced
     assert cluster.id_of(reinstalled) != old_id
     assert len(host.voters(cluster)) == 3
+
+
+def test_playbook_moves_only_voter_with_clients_updated(ansible, host, harness):
+    """The error names the role's variable."""
+    cluster = harness.cluster(1, fresh=True)
+    cluster.policy = LOOSE
+    harness.write_clusters_file()
+    old_id = cluster.id_of(cluster.members[0])
+    playbook = Playbook(ansible, host, cluster, cluster.new_member_on("127.0.0.2"))
+    refused = playbook.run("--check", member_replaces=old_id)
+    assert (refused.code, "`member_clients_updated`" in refused.stdout) == (2, True), refused
+    allowed = playbook.run("--check", member_replaces=old_id, member_clients_updated=True)
+    assert allowed.code == 0, allowed

@@ -8,6 +8,7 @@ import shutil
 
 from provisioning import EXAMPLES
 
+from support.harness.core import LOOSE
 from support.harness.etcd_tools import skip_unavailable
 
 TERRAFORM = EXAMPLES / "terraform"
@@ -17,6 +18,10 @@ ADDRESS = 'format("127.%d.%d.%d", [for at in [0, 2, 4] : parseint(substr(ID, at,
 CONFIGURATION = """
 variable "machines" {
   type = set(string)
+}
+
+variable "updated" {
+  type = bool
 }
 
 resource "terraform_data" "machine" {
@@ -30,6 +35,8 @@ module "members" {
   source  = "./terraform"
   cluster = "CLUSTER"
   members = merge(OTHERS, { for each in terraform_data.machine : each.id => "http://${ADDRESS_OF_EACH}:2380" })
+
+  clients_updated = var.updated
 }
 """
 
@@ -37,14 +44,16 @@ module "members" {
 class Terraform:
     """A configuration that uses the example module, with machines that boot as the module's comment describes."""
 
-    def __init__(self, host, cluster):
+    def __init__(self, host, cluster, kept_members):
+        if BINARY is None:
+            skip_unavailable("neither tofu nor terraform is installed")
         self.host = host
         self.directory = host.directory / "configuration"
         shutil.copytree(TERRAFORM, self.directory / "terraform")
         placeholders = {
             "BOOT": str(self._boot_script(cluster.name)),
             "CLUSTER": cluster.name,
-            "OTHERS": json.dumps({member.name: member.peer_url for member in cluster.members}),
+            "OTHERS": json.dumps({member.name: member.peer_url for member in kept_members}),
             "ADDRESS_OF_SELF": ADDRESS.replace("ID", "self.id"),
             "ADDRESS_OF_EACH": ADDRESS.replace("ID", "each.id"),
         }
@@ -53,10 +62,11 @@ class Terraform:
         cluster.cleanups.append(self._stop_machines)
         self.run("init")
 
-    def run(self, *args, machines=("web-6",)):
-        (self.directory / "terraform.tfvars.json").write_text(json.dumps({"machines": machines}))
+    def run(self, *args, machines=("web-6",), updated=False, code=0):
+        (self.directory / "terraform.tfvars.json").write_text(json.dumps({"machines": machines, "updated": updated}))
         result = self.host.run(BINARY, *args, "-input=false", "-no-color", cwd=self.directory)
-        assert result.code == 0, result
+        assert result.code == code, result
+        return result.stdout
 
     def _boot_script(self, cluster):
         """Write a script that runs the documented boot commands in the background, given a machine ID and address."""
@@ -87,11 +97,9 @@ class Terraform:
 
 def test_replacing_machine_replaces_its_member(host, harness):
     """The machine is created, replaced twice and destroyed. Its old member is removed each time."""
-    if BINARY is None:
-        skip_unavailable("neither tofu nor terraform is installed")
     cluster = harness.cluster()
     initial_voters = host.voters(cluster)
-    terraform = Terraform(host, cluster)
+    terraform = Terraform(host, cluster, cluster.members)
     earlier_members = set()
     for options in ((), *[('-replace=terraform_data.machine["web-6"]',)] * 2):
         terraform.run("apply", "-auto-approve", *options)
@@ -102,3 +110,16 @@ def test_replacing_machine_replaces_its_member(host, harness):
     terraform.run("apply", "-auto-approve", machines=())
     assert host.voters(cluster) == initial_voters
     assert len(cluster.member_list()) == len(initial_voters)
+
+
+def test_replacing_every_machine_requires_clients_updated(host, harness):
+    """The refused run creates the new machine. The old one is destroyed only after the next run has replaced it."""
+    cluster = harness.cluster(1, fresh=True)
+    cluster.policy = LOOSE
+    harness.write_clusters_file()
+    terraform = Terraform(host, cluster, ())
+    terraform.run("apply", "-auto-approve", updated=True)
+    refused = terraform.run("apply", "-auto-approve", '-replace=terraform_data.machine["web-6"]', code=1)
+    assert ("ClientsNotUpdated" in refused, re.search(r"machine.*Destroying", refused)) == (True, None), refused
+    applied = terraform.run("apply", "-auto-approve", updated=True)
+    assert re.search(r"members: Creation complete(?s:.*)machine.*Destroying", applied), applied

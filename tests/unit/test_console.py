@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import tomllib
 from dataclasses import replace
 from types import SimpleNamespace
 
@@ -22,6 +23,7 @@ from memberflow.cli.terminal import (
     wrap_line,
 )
 from memberflow.client.connect import describe_connect_error, recent_pollers
+from memberflow.membership.checks import format_endpoints_setting
 from memberflow.membership.errors import InvalidConfiguration
 from memberflow.settings import read_settings
 
@@ -44,6 +46,14 @@ def test_lines_wrap_between_words_and_keep_commands_whole():
         "`memberflow replace prod etcd-3 NAME \\\n--peer-url URL`"
     )
     assert wrap_line("words " * 40, 0) == "words " * 40
+
+
+def test_setting_in_hint_can_be_pasted(capsys, monkeypatch):
+    """It gets a line of its own, however narrow the terminal is. A backslash would not be valid TOML."""
+    monkeypatch.setattr(terminal, "terminal_width", lambda _: 40)
+    endpoints = [f"https://10.0.0.{number}:2379" for number in (11, 12, 13)]
+    print_findings([("warning", "stale", f"set this: `{format_endpoints_setting(endpoints)}`")], verbose=False)
+    assert tomllib.loads(capsys.readouterr().out.partition("set this:")[2]) == {"endpoints": endpoints}
 
 
 def test_wide_table_falls_back_to_blocks():

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from dataclasses import replace
 
 import pytest
@@ -19,6 +20,8 @@ ONE, TWO, THREE = (f"http://10.0.0.{n}:2379" for n in (1, 2, 3))
 NAME = "http://etcd.example:2379"
 NONE_HEALTHY = "no configured endpoint points to a healthy voter, so a new worker may not find the cluster"
 STALE = "http://10.0.0.9:2379"
+NO_MEMBER = f"the clusters file has endpoints that no longer point to a member ({STALE})"
+ONLY_HEALTHY = "the only configured endpoint that points to a healthy voter"
 
 
 @pytest.mark.parametrize(
@@ -43,33 +46,36 @@ def test_removal_of_last_configured_endpoints_is_warning(endpoints, expected):
 
 
 @pytest.mark.parametrize(
-    ("endpoints", "expected"),
+    ("endpoints", "expected", "suggested"),
     [
-        ((ONE, TWO), ""),
-        ((ONE,), ""),
-        ((ONE, THREE), f"{ONE} is the only configured endpoint that points to a healthy voter"),
-        ((ONE, TWO, STALE), f"the clusters file has endpoints that no longer point to a member ({STALE})"),
-        ((THREE,), NONE_HEALTHY),
-        ((STALE,), f"the clusters file has endpoints that no longer point to a member ({STALE}); {NONE_HEALTHY}"),
-        ((NAME,), ""),
-        ((), ""),
+        ((ONE, TWO), "", ()),
+        ((ONE,), "", ()),
+        ((ONE, THREE), f"{ONE} is {ONLY_HEALTHY}", (ONE, TWO, THREE)),
+        ((ONE, TWO, THREE, STALE), NO_MEMBER, (ONE, TWO, THREE)),
+        ((THREE,), NONE_HEALTHY, (ONE, TWO, THREE)),
+        ((THREE, STALE), f"{NO_MEMBER}; {NONE_HEALTHY}", (ONE, TWO, THREE)),
+        ((NAME, THREE), f"{NAME} is {ONLY_HEALTHY}", (NAME, TWO, THREE)),
+        ((ONE, TWO, STALE), "", ()),
+        ((STALE,), NONE_HEALTHY, (ONE, TWO, THREE, STALE)),
+        ((NAME,), "", ()),
+        ((), "", ()),
     ],
 )
-def test_stale_endpoints_are_warning(endpoints, expected):
+def test_stale_endpoints_are_warning(endpoints, expected, suggested):
     """
-    The hint is the setting to paste, with one URL per healthy voter.
+    The hint is the setting to paste, with one URL per voter.
 
-    etcd-3 is down. A host name that no member advertises counts for the member that responded there.
+    etcd-3 is down, so an unknown endpoint may be its only one. A host name that no member advertises counts for the
+    member that responded there.
     """
     status = cluster(3, down=("3",))
     first, second = (replace(status.statuses[i], urls=urls) for i, urls in (("1", (ONE, NAME)), ("2", (TWO,))))
     status = replace(status, statuses={"1": first, "2": second})
-    hint = f'set this for the cluster in the clusters file: endpoints = ["{ONE}", "{TWO}"]'
     actual = warnings(check_configured_endpoints(status, endpoints))
-    assert [(w.code, w.message, w.hint) for w in actual] == (
-        [(Code.ENDPOINTS_STALE, expected, hint)] if expected else []
+    assert [(w.code, w.message, w.hint.rpartition(": ")[2]) for w in actual] == (
+        [(Code.ENDPOINTS_STALE, expected, f"`endpoints = {json.dumps(suggested)}`")] if expected else []
     )
-    leaderless = check_configured_endpoints(replace(status, leader=""), (ONE,))
+    leaderless = check_configured_endpoints(replace(status, leader=""), (THREE, TWO, ONE))
     assert [(c.verdict.message, c.verdict.hint) for c in leaderless] == [(NONE_HEALTHY, "")]  # nothing to suggest
 
 

@@ -13,6 +13,9 @@
 # show these removals. To preview them, write the planned members to a file, one "NAME PEER_URL" per line, and run
 # `memberflow apply prod --from members.txt --prune --dry-run`.
 #
+# Replacing every machine at once is refused, because clients that know only the old addresses would be cut off. Give
+# them the old and the new endpoints, then apply again with `clients_updated = true`. Reset it to false afterward.
+#
 # On first boot, each machine must wait for its member env and then start etcd:
 #
 #   until memberflow env prod "$(cat /var/lib/cloud/data/instance-id)" --env-file /etc/etcd/join.env; do sleep 5; done
@@ -33,11 +36,17 @@ variable "members" {
   type        = map(string)
 }
 
+variable "clients_updated" {
+  description = "Confirms that etcd's clients have the new members' endpoints. Required to replace every machine at once."
+  type        = bool
+  default     = false
+}
+
 resource "terraform_data" "members" {
   triggers_replace = [var.cluster, var.members]
 
   provisioner "local-exec" {
-    command = "echo \"$MEMBERS\" | memberflow apply \"$CLUSTER\" --from - --prune"
+    command = "echo \"$MEMBERS\" | memberflow apply \"$CLUSTER\" --from - --prune${var.clients_updated ? " --clients-updated" : ""}"
     environment = {
       CLUSTER = var.cluster
       MEMBERS = join("\n", [for name, peer_url in var.members : "${name} ${peer_url}"])

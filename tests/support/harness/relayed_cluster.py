@@ -82,6 +82,11 @@ class Cluster:
         self.members.append(member)
         return member
 
+    def new_member_on(self, host: str, name: str = "") -> LocalMember:
+        """Create a member like `new_member`, with its peer URL on another loopback address than 127.0.0.1."""
+        peer_url = f"http://{host}:{free_port()}"
+        return self.new_member(name, peer=peer_url, flags=(f"--listen-peer-urls={peer_url}",))
+
     def client(self, member: LocalMember) -> Any:
         """Return an etcd3 client that bypasses the member's relay."""
         return etcd3.client("127.0.0.1", member.client_port, timeout=5)

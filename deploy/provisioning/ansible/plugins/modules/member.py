@@ -38,6 +38,10 @@ options:
   replaces:
     description: Hex ID of the old member to replace. The old member is removed in the same change.
     type: str
+  clients_updated:
+    description: Confirms that etcd's clients have the new endpoint. Required to move the only voter to another host.
+    type: bool
+    default: false
   until:
     description: Return once the learner is added and can be started (C(added)), or when the change ends (C(done)).
     type: str
@@ -88,6 +92,7 @@ ARGUMENT_SPEC = {
     "state": {"type": "str", "choices": ["present", "absent"], "default": "present"},
     "peer_urls": {"type": "list", "elements": "str", "default": []},
     "replaces": {"type": "str"},
+    "clients_updated": {"type": "bool", "default": False},
     "until": {"type": "str", "choices": ["added", "done"], "default": "done"},
     "timeout": {"type": "str", "default": "1h"},
 }
@@ -122,6 +127,8 @@ def fail_from_output(module: AnsibleModule, exit_code: int, output: dict[str, An
     if failure == "TooFewVoters" and module.params["state"] == "absent":
         old_member = output.get("member_id") or module.params["name"]
         message += f". To replace the member instead, add a new one and {replace_hint(old_member)}"
+    if failure == "ClientsNotUpdated":
+        message += ". In Ansible, set the option `clients_updated: true` (`member_clients_updated` in the role)"
     module.fail_json(msg=message, rc=exit_code, output=output)
 
 
@@ -148,7 +155,8 @@ def build_change_args(params: dict[str, Any], members: list[dict[str, Any]]) -> 
         return ["join", cluster, name, *url_args]
     # Stay idempotent after Temporal's retention period, when there is no longer a record of the old member's removal.
     is_voter = any(member["name"] == name and not member["is_learner"] for member in members)
-    return ["replace", cluster, params["replaces"], name, *url_args, *(["--ignore-missing"] if is_voter else [])]
+    flags = {"--ignore-missing": is_voter, "--clients-updated": params["clients_updated"]}
+    return ["replace", cluster, params["replaces"], name, *url_args, *(flag for flag, on in flags.items() if on)]
 
 
 def expected_members(params: dict[str, Any], members: list[dict[str, Any]]) -> list[dict[str, Any]]:

@@ -20,6 +20,7 @@
     state: "{{ member_state }}"
     peer_urls: "{{ member_peer_urls | default(omit) }}"
     replaces: "{{ member_replaces }}"
+    clients_updated: "{{ member_clients_updated }}"
     until: added
   delegate_to: "{{ member_runner }}"
   become: false
@@ -52,6 +53,7 @@
     name: "{{ member_name }}"
     peer_urls: "{{ member_peer_urls }}"
     replaces: "{{ member_replaces }}"
+    clients_updated: "{{ member_clients_updated }}"
   delegate_to: "{{ member_runner }}"
   become: false
   when: member_change.member_env is defined

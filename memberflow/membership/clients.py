@@ -1,0 +1,77 @@
+"""
+Checks that a change does not cut off the cluster's clients.
+
+Most clients, such as kube-apiserver, use only the endpoints that they were started with. memberflow cannot see those:
+`endpoints` in the clusters file is the worker's list.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable
+
+from memberflow.membership.checks import Check
+from memberflow.membership.codes import Code
+from memberflow.membership.failures import Failure
+from memberflow.membership.model import ClusterStatus, Member
+from memberflow.membership.names import host_port_of
+from memberflow.membership.verdicts import Refuse, Warn, quorum
+
+CLIENTS_CHECK = "clients"
+#: The codes of this module's warnings. They are useful only before the removal, so they are shown at once.
+CLIENT_WARNINGS = (Code.CLIENT_PORTS_CHANGE, Code.WATCHERS_ON_OLD_MEMBER)
+
+_UPDATE_CLIENTS = "give every etcd client both the old and the new endpoints (see docs/clients.md)"
+
+
+def check_clients(
+    status: ClusterStatus, old_member_ids: Collection[str], new_peer_urls: Iterable[str], *, clients_updated: bool
+) -> tuple[Check, ...]:
+    """Check a change or a whole plan, given the members that it removes and the peer URLs of those that it adds."""
+    verdicts = (
+        None if clients_updated else _evaluate_rotation(status, old_member_ids, new_peer_urls),
+        _evaluate_watchers(status, old_member_ids),
+    )
+    return tuple(Check(CLIENTS_CHECK, verdict) for verdict in verdicts if verdict)
+
+
+def _evaluate_rotation(
+    status: ClusterStatus, old_member_ids: Collection[str], new_peer_urls: Iterable[str]
+) -> Refuse | Warn | None:
+    """
+    Refuse to remove every healthy voter, unless a new member is on one of their hosts. In that case, only warn.
+
+    Hosts are those of the peer URLs, because a new member's client URLs are unknown until it starts.
+    """
+    # With fewer live voters than a quorum, as during an election, the status does not show which are healthy.
+    healthy = status.live_voters if len(status.live_voters) >= quorum(len(status.voters)) else status.voters
+    if any(voter.id not in old_member_ids for voter in healthy):
+        return None
+    subject = f"{'the only voter' if len(status.voters) == 1 else 'every healthy voter'} ({_names(healthy)})"
+    if _hosts(url for voter in healthy for url in voter.peer_urls) & _hosts(new_peer_urls):
+        message = f"removing {subject} cuts off clients that do not know a new member's client port"
+        return Warn(message, _UPDATE_CLIENTS, code=Code.CLIENT_PORTS_CHANGE)
+    message = f"removing {subject} would cut off clients that know only the current hosts"
+    hint = f"first {_UPDATE_CLIENTS}, then run the same command with --clients-updated"
+    return Refuse(message, hint, Failure.CLIENTS_NOT_UPDATED)
+
+
+def _evaluate_watchers(status: ClusterStatus, old_member_ids: Collection[str]) -> Warn | None:
+    """Warn if only old members serve watchers, which suggests that their clients know no other endpoint."""
+    watched = [voter for voter in status.voters if status.watchers.get(voter.id)]
+    if not watched or any(voter.id not in old_member_ids for voter in watched):
+        return None
+    count = sum(status.watchers[voter.id] for voter in watched)
+    message = (
+        f"{_names(watched)} {'serves' if len(watched) == 1 else 'serve'} {count} watcher{'' if count == 1 else 's'} "
+        "and no remaining voter reports any, so clients may lose their only endpoint"
+    )
+    hint = "make sure that those clients also have the endpoint of a member that stays (see docs/clients.md)"
+    return Warn(message, hint, code=Code.WATCHERS_ON_OLD_MEMBER)
+
+
+def _hosts(urls: Iterable[str]) -> set[str]:
+    return {host_port[0] for url in urls if (host_port := host_port_of(url))}
+
+
+def _names(members: Iterable[Member]) -> str:
+    return ", ".join(sorted(member.name or member.id for member in members))
