@@ -63,7 +63,7 @@ class ApplyActivities:
             for member in request.members
         ]
         policy = self._clusters.policy(cluster)
-        plan = plan_changes(status, members, policy, prune=request.prune)
+        plan = plan_changes(cluster, status, members, policy, prune=request.prune)
         wait = wait_if_unstable(status) if plan.steps else self._wait_if_removal_pending(cluster, status, members)
         plan_checks: tuple[Check, ...] = ()
         with_metrics = status

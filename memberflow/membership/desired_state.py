@@ -54,6 +54,7 @@ class ChangePlan:
 
 
 def plan_changes(
+    cluster: str,
     status: ClusterStatus,
     desired: Sequence[MemberSpec],
     policy: Policy,
@@ -62,7 +63,7 @@ def plan_changes(
 ) -> ChangePlan:
     """Plan the changes that remain. Members that are not in `desired` are removed only if `prune` is set."""
     diff = MemberDiff(status, desired, policy)
-    checks = (_summarize(diff, prune=prune), *_check_name_mismatches(diff))
+    checks = (_summarize(diff, prune=prune), *_check_name_mismatches(cluster, diff))
     if prune:
         transitions = _sort_transitions(status, _pair_members(diff))
     else:
@@ -134,12 +135,12 @@ def _summarize(diff: MemberDiff, *, prune: bool) -> Check:
     return Check("list", Pass(summary, "" if prune else "use --prune to remove unlisted members"))
 
 
-def _check_name_mismatches(diff: MemberDiff) -> Iterable[Check]:
+def _check_name_mismatches(cluster: str, diff: MemberDiff) -> Iterable[Check]:
     """Warn about members whose name differs from the listed one. A name is only a label that a member publishes."""
     for spec, member in diff.present:
         if member.name not in ("", spec.name):
             message = f"{spec.name} is in the cluster under a different name, as {member.label}"
-            command = replace_command("CLUSTER", member.id, spec.name, spec.peer_urls)
+            command = replace_command(cluster, member.id, spec.name, spec.peer_urls)
             hint = f"if the machine was reinstalled, replace the member: `{command}`"
             yield Check("name", Warn(message, hint, code=Code.NAME_MISMATCH))
 

@@ -39,7 +39,7 @@ def specs(*numbers):
 
 def steps(status, desired, *, prune=True, policy=LOOSE):
     """Return the planned changes as text, each with the hex ID of its old member."""
-    plan = plan_changes(status, desired, policy, prune=prune)
+    plan = plan_changes("prod", status, desired, policy, prune=prune)
     assert first_refusal(plan.checks) is None, plan.checks
     return [
         " ".join(filter(None, (s.operation, s.member if s.operation != "remove" else "", s.old))) for s in plan.steps
@@ -47,7 +47,7 @@ def steps(status, desired, *, prune=True, policy=LOOSE):
 
 
 def plan_refusal(status, desired, *, prune=True, policy=LOOSE):
-    plan = plan_changes(status, desired, policy, prune=prune)
+    plan = plan_changes("prod", status, desired, policy, prune=prune)
     assert plan.steps == ()
     return first_refusal(plan.checks)
 
@@ -207,10 +207,11 @@ def test_entry_matching_two_members_is_refused():
 def test_name_mismatch_is_warning():
     """A name is only a label that the member publishes at startup."""
     verdict = verdict_named(
-        "name", plan_changes(cluster(3), [*specs(1, 2), Spec("new", (url(3),))], LOOSE, prune=True).checks
+        "name", plan_changes("prod", cluster(3), [*specs(1, 2), Spec("new", (url(3),))], LOOSE, prune=True).checks
     )
     assert (verdict.kind, verdict.code) == ("warn", Code.NAME_MISMATCH)
     assert verdict.message == "new is in the cluster under a different name, as etcd-3 (3)"
+    assert verdict.hint.endswith(f"`memberflow replace prod 3 new --peer-url {url(3)}`")
 
 
 @pytest.mark.parametrize("name", ["etcd-9", ""], ids=["started", "not started"])
@@ -237,14 +238,14 @@ def test_min_voters_does_not_apply_without_net_removal():
 
 
 def test_summary_lists_missing_and_unlisted_members():
-    verdict = verdict_named("list", plan_changes(cluster(3), specs(1, 4), LOOSE, prune=False).checks)
+    verdict = verdict_named("list", plan_changes("prod", cluster(3), specs(1, 4), LOOSE, prune=False).checks)
     assert verdict.message == (
         "1/2 listed members are in the cluster; etcd-4 will be added; "
         "etcd-2 (2), etcd-3 (3) are not listed and will be kept"
     )
     assert (
         "are not listed and will be removed"
-        in verdict_named("list", plan_changes(cluster(3), specs(1, 4), LOOSE, prune=True).checks).message
+        in verdict_named("list", plan_changes("prod", cluster(3), specs(1, 4), LOOSE, prune=True).checks).message
     )
 
 
@@ -252,7 +253,7 @@ def plan_refusals(status, *desired):
     """Return the messages of the up-front refusals for the plan that reaches these members."""
     members = tuple(DesiredMember(name=spec.name, peer_urls=spec.peer_urls) for spec in desired)
     request = ApplyRequest(cluster="prod", members=members, prune=True)
-    plan = plan_changes(status, request.members, LOOSE, prune=True)
+    plan = plan_changes("prod", status, request.members, LOOSE, prune=True)
     assert first_refusal(plan.checks) is None, plan.checks
     return [check.verdict.message for check in check_plan(status, plan, request, LOOSE)]
 
@@ -307,7 +308,7 @@ def test_repeated_planning_converges_on_any_list(voters, kept, new, leader, down
     min_voter_count = min(voters - max(0, len(down - kept) - 1), len(desired))
     old_ids = []
     for number in range(100, 120):
-        plan = plan_changes(status, desired, LOOSE, prune=True)
+        plan = plan_changes("prod", status, desired, LOOSE, prune=True)
         if not plan.steps:
             break
         step = plan.steps[0]

@@ -91,7 +91,7 @@ def test_zombie_does_not_satisfy_desired_member():
     for url in ("http://10.0.0.4:2380", "http://10.0.0.9:2380"):
         desired = [DesiredMember(name=m.name, peer_urls=m.peer_urls) for m in cluster(3).members]
         desired.append(DesiredMember(name="etcd-4", peer_urls=(url,)))
-        plan = plan_changes(cluster(3, ZOMBIE), desired, LOOSE, prune=False)
+        plan = plan_changes("prod", cluster(3, ZOMBIE), desired, LOOSE, prune=False)
         assert [step.what for step in plan.steps] == ["Add etcd-4"]
 
 
