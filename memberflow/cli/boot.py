@@ -50,12 +50,13 @@ _MIN_RETRY_DELAY, _MAX_RETRY_DELAY = 2.0, 300.0
 class Boot:
     """One run of `memberflow exec`, from finding no data until it becomes etcd."""
 
-    def __init__(self, cluster: str, etcd: EtcdCommand) -> None:
+    def __init__(self, cluster: str, etcd: EtcdCommand, claimant: str) -> None:
         """Raise CommandError with USAGE if the names or the peer URLs are invalid."""
         self._etcd = etcd
         self._join = _build_join_request(cluster, etcd)
         unknown = Reason("the cluster has not been checked yet", code=Code.CHECKING_STATUS)
-        self._observed = Observation(cluster, etcd.name, self._join.peer_urls, launch.read_disk(etcd), unknown)
+        disk = launch.read_disk(etcd)
+        self._observed = Observation(cluster, etcd.name, self._join.peer_urls, disk, unknown, claimant=claimant)
         self._client: Client | None = None
         self._has_seen_cluster = False
         #: The run that this process last submitted or saw open, until it has ended.
@@ -64,7 +65,8 @@ class Boot:
         #: The request of the change that was last seen open, and the one to submit again after cancelling it.
         self._request: NewMemberRequest | None = None
         self._request_to_repeat: NewMemberRequest | None = None
-        self._has_cancelled = False
+        #: Whether a cancellation of the followed change is no reason to stop submitting.
+        self._expects_cancellation = False
         #: Whether the followed change replaces this member on the assumption that its disk was lost.
         self._presumes_lost_disk = False
         #: Why no change may be submitted, and the monotonic time until which that holds.
@@ -127,7 +129,9 @@ class Boot:
         if not self._request or not self._followed or self._followed.run_id != status.run.run_id:
             handle = client.get_workflow_handle(status.run.workflow_id, run_id=status.run.run_id)
             self._request = await _read_request(client, handle)
-            self._followed, self._hold, self._has_cancelled, self._request_to_repeat = handle, None, False, None
+            # A cancellation that precedes this process may be its predecessor's own, and a restart means "try again".
+            self._expects_cancellation = status.run.cancel_requested and not self._observed.is_joining
+            self._followed, self._hold, self._request_to_repeat = handle, None, None
             launch.log(f"following {describe_change(handle.id)}")
         request = self._request
         self._presumes_lost_disk = isinstance(request, ReplaceRequest) and request.only_if_down
@@ -137,6 +141,7 @@ class Boot:
             presumed_down=request.old if isinstance(request, ReplaceRequest) and request.only_if_down else "",
             is_stopping=bool(status.member_env_invalid_reason),
             wait=Reason(status.waiting_for, code=status.wait_code) if status.waiting_for else None,
+            claimed_by=status.view.claimed_by if status.view else "",
         )
 
     async def _hold_after_change(self, client: Client, handle: Handle) -> None:
@@ -149,7 +154,7 @@ class Boot:
             self._followed = None
             return
         self._followed = None
-        if status.end is None or self._has_cancelled:
+        if status.end is None or self._expects_cancellation:
             return
         change, end = describe_change(handle.id), status.end
         if end.failure == Failure.CANCELLED or status.run.cancel_requested or status.run.status == "terminated":
@@ -191,18 +196,25 @@ class Boot:
     async def _act(self, action: Action) -> None:
         if action is Action.RESTART:
             await self._restart_with_late_data()
+            return
         if action is Action.BOOTSTRAP:
             self._bootstrap()
         if action is Action.START:
             self._start_learner()
         try:
-            await (self._submit(action) if action in (Action.JOIN, Action.REPLACE) else self._cancel(action))
+            if action is Action.CLAIM:
+                await self._claim()
+            elif action in (Action.JOIN, Action.REPLACE):
+                await self._submit(action)
+            else:
+                await self._cancel(action)
         except (CommandError, RPCError) as error:
             self._report(_as_reason(error))
 
-    async def _restart_with_late_data(self) -> NoReturn:
-        """Start with data that has appeared while waiting, as after a late mount or while an operator restores it."""
+    async def _restart_with_late_data(self) -> None:
+        """Start with data that has appeared, as after a late mount or a restore. Return if it disappears again."""
         if self._followed and self._presumes_lost_disk:
+            self._expects_cancellation = True
             launch.log(f"cancelling {describe_change(self._followed.id)}, because this member's data has appeared")
             try:
                 await asyncio.wait_for(self._followed.cancel(reason="the member's data has appeared"), _CANCEL_TIMEOUT)
@@ -210,11 +222,12 @@ class Boot:
                 command = f"memberflow cancel {self._join.cluster} {self._join.name}"
                 launch.log(f"warning: the cancellation failed; run `{command}`")
         launch.log(f"data has appeared; starting etcd once its files have not changed for {_DATA_QUIET_PERIOD:.0f}s")
-        previous = None
-        while (files := launch.snapshot_files(self._etcd)) != previous or not launch.read_disk(self._etcd).has_data:
-            previous = files
-            await asyncio.sleep(_DATA_QUIET_PERIOD)
-        launch.restart(self._etcd)
+        if await asyncio.to_thread(launch.wait_for_quiet_data, self._etcd, _DATA_QUIET_PERIOD):
+            launch.restart(self._etcd)
+        launch.log("the data has disappeared again")
+        # The member's downtime starts again, because the data may come back.
+        self._observed = replace(self._observed, sightings=replace(self._observed.sightings, down_since=None))
+        self._wait_code, self._waiting_since = "", time.monotonic()
 
     def _bootstrap(self) -> NoReturn:
         self._etcd.check_bootstrap()
@@ -233,6 +246,11 @@ class Boot:
         launch.log(f"starting {self._etcd.name} as learner {member.id}; it is promoted once it has caught up")
         launch.become_etcd(self._etcd, {setting_of(key): value for key, value in member_env.env().items()})
 
+    async def _claim(self) -> None:
+        assert self._followed
+        self._waiting_since = time.monotonic()
+        await self._followed.signal("claim", self._observed.claimant)
+
     async def _submit(self, action: Action) -> None:
         assert self._client
         if self._hold and time.monotonic() < self._hold[1]:
@@ -244,7 +262,7 @@ class Boot:
             request = make_request(ReplaceRequest, **fields, old=self._observed.members[0].id, only_if_down=True)
         self._observed = replace(self._observed, is_joining=True)  # even if the response is lost
         self._followed, _ = await start(self._client, self._settings, request)
-        self._has_cancelled, self._waiting_since = False, time.monotonic()
+        self._expects_cancellation, self._waiting_since = False, time.monotonic()
         self._presumes_lost_disk = action is Action.REPLACE
         launch.log(f"requested: {request.summary}")
 
@@ -254,7 +272,7 @@ class Boot:
         assert self._request
         cause = "its learner has lost its log" if action is Action.RETRY else "the old member is running"
         launch.log(f"cancelling {describe_change(self._change.run.workflow_id)}, because {cause}")
-        self._has_cancelled, self._waiting_since = True, time.monotonic()
+        self._expects_cancellation, self._waiting_since = True, time.monotonic()
         if action is Action.RETRY:
             # A replacement may already have removed its old member.
             resumed = {"ignore_missing": True} if isinstance(self._request, ReplaceRequest) else {}

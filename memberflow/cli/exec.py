@@ -34,16 +34,17 @@ def exec_etcd(
     directory (by default DATA_DIR/member/wal).
     """
     from memberflow.local.etcd_command import read_etcd_command
-    from memberflow.local.launch import exit_on_signals, prepare_first_start, read_disk, restart
+    from memberflow.local.launch import exit_on_signals, lock_data_directory, prepare_first_start, read_disk, restart
 
     exit_on_signals()
     etcd = read_etcd_command(command)
     if read_disk(etcd).has_data:
         restart(etcd)
     prepare_first_start(etcd)
+    claimant = lock_data_directory(etcd)
 
     import asyncio
 
     from memberflow.cli.boot import Boot
 
-    asyncio.run(Boot(cluster, etcd).run())
+    asyncio.run(Boot(cluster, etcd, claimant).run())

@@ -67,6 +67,11 @@ class EtcdCommand:
         for setting in ("name", "initial-advertise-peer-urls"):
             if not self.settings.get(setting):
                 raise CommandError(USAGE, f"{self.describe(setting)} is not set", "set it to this member's own value")
+        # The overrides of a first start would hide such a conflict, and then every restart would fail.
+        for flag in () if self.config else _parse_flags(self.argv[1:])[0]:
+            if _variable(flag) in self.env:
+                message = f"both --{flag} and {_variable(flag)} are set, which etcd rejects"
+                raise CommandError(USAGE, message, "remove one of them")
         for setting in _DISCOVERY_SETTINGS:
             if self.settings.get(setting):
                 message = f"{self.describe(setting)} is set, but discovery could found a new cluster"

@@ -22,6 +22,7 @@ from memberflow.membership.escaping import escape_control_chars
 
 # etcd 3.5 to 3.7 replaces the whole WAL directory when it creates its WAL, so a marker in there works only once.
 _MARKER = "bootstrap"
+_BOOT_ID = Path("/proc/sys/kernel/random/boot_id")
 
 
 def restart_if_possible(argv: Sequence[str]) -> None:
@@ -62,8 +63,17 @@ def read_disk(command: EtcdCommand) -> Disk:
     return Disk(any(name.endswith(".wal") for name in wal_files), has_db, _MARKER in wal_files)
 
 
-def snapshot_files(command: EtcdCommand) -> dict[Path, tuple[int, int]]:
-    """Return the size and change time of each of the member's files, to tell whether they are still being written."""
+def wait_for_quiet_data(command: EtcdCommand, period: float) -> bool:
+    """Block until none of the member's files has changed for `period` seconds. Return whether it then has data."""
+    previous = None
+    while (files := _snapshot_files(command)) != previous:
+        previous = files
+        time.sleep(period)
+    return read_disk(command).has_data
+
+
+def _snapshot_files(command: EtcdCommand) -> dict[Path, tuple[int, int]]:
+    """Return the size and change time of each of the member's files."""
     files = {}
     for path in (*(command.data_dir / "member").rglob("*"), *command.wal_dir.rglob("*")):
         with suppress(FileNotFoundError):
@@ -106,6 +116,29 @@ def prepare_first_start(command: EtcdCommand) -> None:
     if command.wal_dir.is_mount():
         message = f"{command.wal_dir} is a mount point, but etcd has to replace its WAL directory"
         raise CommandError(USAGE, message, "set --wal-dir to a subdirectory of it")
+
+
+def lock_data_directory(command: EtcdCommand) -> str:
+    """
+    Keep any other first start out of the data directory, and return an ID for that directory on this machine.
+
+    etcd inherits the lock, because its own locks protect nothing until it has created its files. The ID is the same
+    for a restarted process, but differs on a copy of the disk. Raises CommandError with USAGE if the lock is held.
+    """
+    import fcntl
+
+    descriptor = os.open(command.data_dir, os.O_RDONLY)
+    os.set_inheritable(descriptor, True)
+    try:
+        fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+    except BlockingIOError:
+        message = f"another `memberflow exec`, or the etcd that it started, is using {command.data_dir}"
+        raise CommandError(USAGE, message, "stop it, or give this member its own --data-dir") from None
+    except OSError as error:  # NFS cannot lock a directory
+        log(f"warning: cannot lock {command.data_dir}: {error.strerror}")
+    machine = _BOOT_ID.read_text().strip() if _BOOT_ID.exists() else os.uname().nodename
+    stat = os.fstat(descriptor)
+    return f"{machine}/{stat.st_dev}/{stat.st_ino}"
 
 
 def _create_private_directory(directory: Path) -> None:

@@ -34,6 +34,8 @@ class Action(Enum):
     RESTART = auto()
     #: Start etcd with the state `new`.
     BOOTSTRAP = auto()
+    #: Claim the open change's learner for this machine. The first claim wins.
+    CLAIM = auto()
     #: Start etcd with the member env.
     START = auto()
     #: Submit a join.
@@ -59,6 +61,8 @@ class OpenChange:
     is_stopping: bool = False
     #: What it is waiting for, if anything.
     wait: Reason | None = None
+    #: The claimant that may start its learner. Empty until there is one.
+    claimed_by: str = ""
 
 
 @dataclass(frozen=True)
@@ -92,6 +96,8 @@ class Observation:
     #: Whether this process has submitted or seen a change for this member. A marker then comes too late: the ID that
     #: etcd would derive from --initial-cluster may already have been removed.
     is_joining: bool = False
+    #: Tells this machine's data directory from that of a clone.
+    claimant: str = ""
 
     @property
     def members(self) -> tuple[Member, ...]:
@@ -147,7 +153,9 @@ def decide(observed: Observation) -> Action | Wait:
         if _raft_state(status, member) == "StateSnapshot":
             message = f"the leader is sending a snapshot to {member.label}, which may be running on another machine"
             return Wait(message, code=Code.POSSIBLE_CLONE)
-        return Action.START if is_ours else _follow(change) if change else Action.JOIN
+        if change and is_ours:
+            return _start_if_claimed(observed, change, member)
+        return _follow(change) if change else Action.JOIN
     if (
         change
         and change.presumed_down == member.id
@@ -160,6 +168,20 @@ def decide(observed: Observation) -> Action | Wait:
     if is_ours and member.is_learner:
         return Action.RETRY
     return _follow(change) if change else Action.REPLACE
+
+
+def _start_if_claimed(observed: Observation, change: OpenChange, member: Member) -> Action | Wait:
+    """Let only one machine start as the learner. Two would share a log position at the leader, and one would panic."""
+    if not change.claimed_by:
+        return Action.CLAIM
+    if change.claimed_by == observed.claimant:
+        return Action.START
+    message = f"another machine with the same name and peer URL is starting as learner {member.id}"
+    hint = (
+        "if this machine is a clone, give it its own --name and peer URL. If it has only rebooted or lost its volume, "
+        "it joins once that change has reached start_timeout"
+    )
+    return Wait(message, hint, code=Code.POSSIBLE_CLONE)
 
 
 def _wait_if_ambiguous(observed: Observation) -> Wait | None:

@@ -148,7 +148,7 @@ class Code(StrEnum):
     TEMPORAL_UNAVAILABLE = "TemporalUnavailable"
     #: No member responds, and nothing shows that the cluster has ever existed. This is a first boot or an outage.
     NO_MEMBER_RESPONDS = "NoMemberResponds"
-    #: This machine has no data, but a member with its peer URL is running.
+    #: This machine has no data, but a member with its peer URL is running, or another machine has claimed it.
     POSSIBLE_CLONE = "PossibleClone"
     #: A member with this machine's peer URL has not yet been down for long enough to count as lost.
     CLONE_GRACE_PERIOD = "CloneGracePeriod"

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import shutil
+import signal
 import sys
+import time
 from pathlib import Path
 
 from memberflow.local.processes import ChildProcess
@@ -108,13 +110,37 @@ def test_a_late_mount_does_not_evict_the_member(harness):
     process = boot(cluster, member)
     logs(process, "(Queued)")
     shutil.rmtree(data)
+    mounted_at = time.monotonic()
     volume.rename(data)
     logs(process, "because this member's data has appeared")
     result = harness.run("watch", cluster.name, member.name, "--json")
     assert result.json["outcome"] == "cancelled", result
     member.wait_until_serving(60)
+    assert time.monotonic() - mounted_at >= 10, "etcd started within the quiet period"
     assert cluster.roles()[member_id] == "voter"
     assert harness.run("cancel", cluster.name, blocker.name).code == 0
+
+
+def test_only_one_of_two_identical_machines_starts_as_the_learner(harness):
+    """The twin claims the learner, but its etcd exits at once, so the cluster never sees it."""
+    cluster = harness.cluster()
+    new = cluster.new_member()
+    twin = cluster.new_member("twin", Path("/bin/true"), peer=new.peer_url)
+    for _ in range(2):  # the claim survives a restart
+        logs(boot(cluster, twin, f"--name={new.name}"), "as learner")
+        twin.process.wait(10)
+    logs(boot(cluster, new), "another machine with the same name")
+    second = boot(cluster, twin, f"--name={new.name}", f"--data-dir={new.directory / 'data'}")
+    assert (second.wait(60), "another `memberflow exec`" in second.log.read_text()) == (2, True)
+
+    new.kill()
+    harness.worker.process.send(signal.SIGSTOP)
+    try:
+        harness.cancel(cluster.workflow_id(new))
+        logs(boot(cluster, new), "following")  # a cancellation from before its start does not hold it back
+    finally:
+        harness.worker.process.send(signal.SIGCONT)
+    votes(cluster, new)
 
 
 def test_a_new_member_joins_with_a_config_file(harness):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import subprocess
 import sys
 from dataclasses import replace
@@ -12,8 +13,10 @@ import pytest
 from status_builders import NEW_URL, cluster, context, evaluate, learner, replace_request
 
 from activities.authorization import Authorizer, UntrustedCaller
+from memberflow.local import launch
 from memberflow.local.etcd_command import read_etcd_command
 from memberflow.membership.boot_rules import Action, Observation, OpenChange, Sightings, decide, update_sightings
+from memberflow.membership.checks import check_cluster
 from memberflow.membership.disk import Disk
 from memberflow.membership.model import RaftProgress
 from memberflow.membership.reason import Reason
@@ -21,7 +24,7 @@ from memberflow.membership.reason import Reason
 URL = "http://10.0.0.3:2380"
 DOWN = cluster(down=("3",))
 NEW = {"peer_urls": (NEW_URL,)}
-ADDED = {**NEW, "change": OpenChange((NEW_URL,), "9")}
+ADDED = {**NEW, "change": OpenChange((NEW_URL,), "9", claimed_by="here"), "claimant": "here"}
 SEEN = Sightings("3", has_responded=True, down_since=0)
 LONG_DOWN = {"sightings": Sightings("3", down_since=0), "now": 15}
 REPLACING = {"sightings": SEEN, "change": OpenChange((URL,), presumed_down="3")}
@@ -49,7 +52,9 @@ AWAY = Reason("away", code="TemporalUnavailable")
         (replace(DOWN, up_via_leader=("3",)), REPLACING, Action.WITHDRAW),
         (cluster(), NEW, Action.JOIN),
         (cluster(3, learner("")), NEW, Action.JOIN),
+        (cluster(3, learner("")), ADDED | {"change": OpenChange((NEW_URL,), "9")}, Action.CLAIM),
         (cluster(3, learner("")), ADDED, Action.START),
+        (cluster(3, learner("")), ADDED | {"claimant": "a twin"}, "PossibleClone"),
         (cluster(3, learner(""), progress={"9": RaftProgress(0, "StateSnapshot")}), ADDED, "PossibleClone"),
         (cluster(3, learner()), ADDED, "PossibleClone"),
         (cluster(3, learner(), down=("9",), progress={"9": DOWN.progress["3"]}), ADDED | LONG_DOWN, Action.RETRY),
@@ -119,7 +124,7 @@ def test_overrides_win_wherever_the_setting_was_made(tmp_path):
 
 def run_exec(directory, flags, *options):
     argv = [sys.executable, *options, "-m", "memberflow", "exec", "prod", "--", "/bin/echo", *flags.split()]
-    env = {"HOME": str(directory)}
+    env = {"HOME": str(directory), "ETCD_INITIAL_CLUSTER_STATE": "new"}
     return subprocess.run(argv, cwd=directory, env=env, capture_output=True, text=True, check=False, timeout=60)
 
 
@@ -142,12 +147,32 @@ def test_a_restart_imports_nothing_slow_and_no_networking(tmp_path):
         ("--data-dir d", "--name"),
         ("--config-file missing", "--config-file"),
         (f"--name a --initial-advertise-peer-urls {URL} --discovery-srv x", "--discovery-srv"),
+        (f"--name a --initial-advertise-peer-urls {URL} --initial-cluster-state new", "ETCD_INITIAL_CLUSTER_STATE"),
         (f"--name a --initial-advertise-peer-urls {URL}", "TEMPORAL_ADDRESS"),
     ],
 )
 def test_unusable_input_exits_2(tmp_path, flags, named):
     result = run_exec(tmp_path, flags)
     assert (result.returncode, named in result.stderr) == (2, True), result
+
+
+@pytest.mark.parametrize("stays", [True, False])
+def test_late_data_is_not_used_while_it_changes(tmp_path, monkeypatch, stays):
+    """Each step is what happens during one quiet period."""
+    wal, db = tmp_path / "member/wal/0.wal", tmp_path / "member/snap/db"
+    for path in (wal, db):
+        path.parent.mkdir(parents=True)
+        path.touch()
+    steps = [lambda: db.write_text("copying"), wal.with_name("1.wal").touch if stays else db.unlink, lambda: None]
+    monkeypatch.setattr(launch, "time", SimpleNamespace(sleep=lambda _: steps.pop(0)()))
+    has_data = launch.wait_for_quiet_data(read_etcd_command(["etcd", f"--data-dir={tmp_path}"], {}), 10)
+    assert (has_data, steps) == (stays, [])
+
+
+def test_the_hint_for_unhealthy_voters_has_complete_commands():
+    status = cluster(5, down=("3",), stalled=("4",))
+    [hint] = (check.verdict.hint for check in check_cluster(status, "prod") if check.name == "voters")
+    assert re.findall(r"`memberflow replace (\w+ \w+) ", hint) == ["prod 3", "prod 4"]
 
 
 def test_a_forged_input_cannot_drop_only_if_down():
