@@ -6,6 +6,7 @@ import socket
 import ssl
 import subprocess
 import threading
+from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 
 import pytest
@@ -210,16 +211,14 @@ class TlsServer:
         while True:
             try:
                 plain, _ = self._listener.accept()
+            except OSError:
+                return
+            with plain, suppress(OSError):
                 if self._connections_to_drop:
                     self._connections_to_drop -= 1
-                    plain.close()
                     continue
                 with self._context.wrap_socket(plain, server_side=True) as secure:
                     self.received += secure.recv(1000)
-            except ssl.SSLError:
-                continue
-            except OSError:
-                return
 
     def close(self):
         self._listener.shutdown(socket.SHUT_RDWR)
