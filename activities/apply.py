@@ -29,6 +29,7 @@ from memberflow.membership.model import ClusterStatus
 from memberflow.membership.names import host_port_of
 from memberflow.membership.policy import Policy
 from memberflow.membership.preflight import is_down
+from memberflow.membership.reachability import check_new_members_reachable
 from memberflow.membership.verdicts import Refuse, StepContext, Wait, wait_if_unstable
 from memberflow.messages.apply import ApplyRequest, CompareInput, CompareResult, DesiredMember
 from memberflow.messages.ids import describe_change
@@ -70,7 +71,15 @@ class ApplyActivities:
         if plan.steps and not compare_input.cluster_id:
             normalized_request = request.model_copy(update={"members": tuple(members)})
             with_metrics = etcd.with_peer_connectivity(status)
-            plan_checks = check_plan(with_metrics, plan, normalized_request, policy)
+            plan_checks = (
+                *check_plan(with_metrics, plan, normalized_request, policy),
+                *check_new_members_reachable(
+                    status,
+                    (normalized_request.change(step).requested_change.peer_urls for step in plan.steps),
+                    self._clusters.endpoints(cluster),
+                    self._clusters.allow(cluster),
+                ),
+            )
         old_member_ids = {step.old for step in plan.steps}
         new_peer_urls = [url for step in plan.steps for url in request.change(step).requested_change.peer_urls]
         checks = (

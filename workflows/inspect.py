@@ -12,7 +12,7 @@ from activities.apply import ApplyActivities
 from activities.credentials import CredentialChecks
 from activities.preflight import Preflights
 from activities.status_checks import StatusChecks
-from memberflow.membership.checks import Check, check_cluster, check_configured_endpoints, warnings
+from memberflow.membership.checks import Check, check_cluster, check_configured_endpoints, first_refusal, warnings
 from memberflow.membership.codes import Code
 from memberflow.membership.verdicts import Wait
 from memberflow.messages.activity_io import InspectInput, PreflightInput, PreflightResult
@@ -132,14 +132,13 @@ async def _check_reachability(entry: Reachability) -> Reachability:
         refusal = await run_activity(StatusChecks.check_access, InspectInput(cluster), INSPECTION, summary, queue)
     except Abort as abort:
         return replace(entry, problem=abort.reason)
-    if refusal:
-        return replace(entry, problem=refusal)
-    endpoint_checks = check_configured_endpoints(status, entry.endpoints, cluster)
-    cluster_warnings = warnings((*check_cluster(status, cluster), *endpoint_checks))
+    checks = (*check_cluster(status, cluster), *check_configured_endpoints(status, entry.endpoints, cluster))
+    if problem := refusal or first_refusal(checks):
+        return replace(entry, problem=problem)
     return replace(
         entry,
         members=len(status.members),
         leader=status.leader,
         cluster_id=status.cluster_id,
-        warnings=(*entry.warnings, *cluster_warnings),
+        warnings=(*entry.warnings, *warnings(checks)),
     )

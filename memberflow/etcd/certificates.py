@@ -61,7 +61,7 @@ def access_warnings(access: ConnectionConfig) -> tuple[Reason, ...]:
     if access.username is None or all(url.startswith("https://") for url in access.endpoints):
         return ()
     message = "username is set without https, so the password and the auth token cross the network unencrypted"
-    hint = "use https, or list every member in `endpoints`: without TLS, credentials are sent only to those addresses"
+    hint = "use https. Without TLS, credentials are sent only to `endpoints` and to the hosts in `allow.peer_urls`"
     return (Reason(message, hint, Code.CREDENTIALS_PROBLEM),)
 
 

@@ -12,7 +12,7 @@ from typing import Any
 
 from memberflow.etcd.stubs import rpc_pb2
 from memberflow.membership.errors import MemberflowError, RaftTermConflict, WrongCluster
-from memberflow.membership.model import Alarm, Member, MemberStatus, RaftProgress
+from memberflow.membership.model import Alarm, Member, MemberStatus, RaftProgress, shared_client_urls
 from memberflow.membership.verdicts import quorum
 
 # The whitespace in "memberID:123  alarm:NOSPACE" differs between 3.6 and 3.7. The ID is missing if etcd detects
@@ -305,12 +305,14 @@ def match_statuses_to_members(
     Match Status responses to members. Return the statuses, and the reason why each other member has none, by ID.
 
     A response is accepted from a URL that the responding member advertises, or from one that no member advertises,
-    such as a configured DNS name.
+    such as a configured DNS name. A URL that several members advertise comes last in a member's `urls`, because the
+    next request to it may reach another one.
     """
     by_responder: dict[str, MemberStatus] = {}
     advertised = {(url, m.id) for m in members for url in m.client_urls}
     advertised_urls = {url for url, _ in advertised}
-    for url, response in responses.items():
+    shared_urls = shared_client_urls(members)
+    for url, response in sorted(responses.items(), key=lambda item: item[0] in shared_urls):
         if isinstance(response, MemberflowError):
             continue
         member_id = hex_id(response.header.member_id)

@@ -322,5 +322,5 @@ def _map_concurrently(function: Callable[[S], T], items: Collection[S], *, threa
 
 
 def _untrusted_endpoint_error(url: str) -> EtcdError:
-    message = "the member requires an auth token, which is sent only to configured endpoints or over verified TLS"
+    message = "the member requires an auth token; to have it sent without TLS, add this URL to `endpoints`"
     return EtcdError(Kind.Untrusted, message, endpoint=url)

@@ -18,7 +18,7 @@ from memberflow.etcd.rpc import MAX_URLS, Responses
 from memberflow.etcd.stubs import rpc_pb2
 from memberflow.membership.errors import ClusterUnreachable, InvalidConfiguration, MemberflowError
 from memberflow.membership.etcd_errors import AUTH_ERRORS, Kind, has_kind
-from memberflow.membership.model import ClusterStatus, Member
+from memberflow.membership.model import ClusterStatus, Member, shared_client_urls
 from memberflow.membership.quorum_loss import quorum_loss_error
 
 # The timeout of each request, in seconds. Without quorum, a linearizable read would hang until etcd's own 7 s timeout.
@@ -232,14 +232,14 @@ class StatusCheck:
         }
 
     def _leader_urls(self) -> tuple[str, ...]:
-        """Return the URLs at which the leader responded, advertised ones first, since an alias may be repointed."""
+        """Return the URLs at which the leader responded, its own advertised ones first: others may be repointed."""
         leader = next((m for m in self.members if m.id == self.leader), None)
         advertised = leader.client_urls if leader else ()
         # A leader that is being removed is not queried, but must still commit entries and transfer its leadership.
         if self.leader in self._avoid:
             return advertised
-        status = self.statuses.get(self.leader)
-        return tuple(sorted(status.urls, key=lambda url: url not in advertised)) if status else ()
+        status, own_urls = self.statuses.get(self.leader), set(advertised) - shared_client_urls(self.members)
+        return tuple(sorted(status.urls, key=lambda url: url not in own_urls)) if status else ()
 
 
 def successful(responses: Responses) -> dict[str, Any]:

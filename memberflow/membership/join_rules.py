@@ -163,11 +163,18 @@ def _evaluate_add_readiness(status: ClusterStatus, context: StepContext) -> Verd
         return refuse_zombie(zombies[0], "etcd counts it as a voter that is down, and will not add a member")
     if len(status.connected_voters) < required:
         message = f"etcd will not add a member while {describe_unhealthy_voters(status)}"
+        if is_undecidable(status, context.old_member_id) and not context.was_added:
+            return Refuse(message, code=Failure.ORDER_IMPOSSIBLE)  # the preflight runs again, and asks the operator
         return Wait(message, code=unhealthy_voters_code(status))
     if sum((status.leader, m.id) not in status.disconnected for m in status.connected_voters) < required:
         message = f"etcd will not add a member while {'; '.join(describe_disconnected_peers(status))}"
         return Wait(message, code=Code.PEERS_DISCONNECTED, stuck=True)
     return Ready()
+
+
+def is_undecidable(status: ClusterStatus, member_id: str | None) -> bool:
+    """Return whether a voter is unresponsive, and the leader's `/debug/vars` is unavailable to show if it is down."""
+    return member_id in status.unknown_voters and not status.progress
 
 
 def evaluate_sync(status: ClusterStatus, context: StepContext) -> Verdict:
@@ -247,7 +254,7 @@ def diagnose_not_started(
         )
         if context.peer_urls[0].startswith("https:"):
             diagnosis += "; a common cause is a peer certificate that the voters reject"
-        if any(s.version.startswith("3.6.") for s in status.statuses.values()):
+        if _may_have_legacy_log(status):
             diagnosis += f". {_LEGACY_LOG_HINT}"
         return diagnosis
     if probe_result != status.cluster_id:
@@ -256,6 +263,21 @@ def diagnose_not_started(
             f"without its member env. Empty its data directory and restart it with {member_env}"
         )
     return f"it responds to this worker at its peer URL, and {leader_view}. Check {connectivity_hint}"
+
+
+def hint_for_stalled_learner(status: ClusterStatus, member_id: str) -> str:
+    """Return what to check if a learner has stopped making progress."""
+    if member_id not in status.statuses and _may_have_legacy_log(status):
+        return (
+            f"check the new member's log. {_LEGACY_LOG_HINT}. Otherwise, check its disk and its peer and client ports"
+        )
+    return "check the new member's log, its disk, and its peer and client ports"
+
+
+def _may_have_legacy_log(status: ClusterStatus) -> bool:
+    """Return whether a 3.7 member could join and receive entries from 3.5, which only a 3.6 voter can still have."""
+    versions = {parse_version(s.version)[:2] for s in status.statuses.values()}
+    return min(versions, default=None) == (3, 6)
 
 
 def sync_phase(status: ClusterStatus, member: Member) -> Phase:

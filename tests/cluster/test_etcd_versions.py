@@ -52,7 +52,9 @@ def test_join_authenticates_on_etcd_3_5(harness, etcd_3_5, tmp_path):
     cluster = harness.cluster(binary=etcd_3_5)
     enable_auth(cluster)
     cluster.access = credentials(tmp_path, "root", PASSWORD)
-    join = cluster.join(cluster.new_member())
+    new = cluster.new_member()
+    cluster.extra_endpoints = [new.advertised]
+    join = cluster.join(new)
     join.start_member()
     result = join.wait()
     assert (result.code, result.json["outcome"]) == (0, "promoted"), result
@@ -120,3 +122,11 @@ def test_etcd_3_4_is_refused(harness, etcd_3_4):
         assert result.code == 5, result
         assert "3.5 or later is required" in result.stdout, result
     assert (before, cluster.changes()) == (cluster.roles(), [])
+    assert "3.5 or later is required" in " ".join(harness.run("status", cluster.name).stdout.split())
+    doctor = harness.run("doctor", "--json")
+    codes = [row["code"] for row in doctor.json["checks"] if row["check"] == f"cluster {cluster.name}"]
+    assert (doctor.code, codes) == (1, ["UnsupportedVersion"]), doctor
+    setup = harness.run(
+        "setup", cluster.name, "--json", env={**harness.env, "MEMBERFLOW_CLUSTERS": str(harness.clusters_file)}
+    )
+    assert (setup.code, setup.json["reason_code"]) == (1, "UnsupportedVersion"), setup

@@ -155,7 +155,7 @@ def test_advertised_url_without_tls_receives_no_credentials(guarded, root, forei
         monkeypatch.setattr(rpc, "TOKEN_MIN_AGE", 0)
         monkeypatch.setattr(rpc, "TOKEN_MAX_AGE", 0)
         etcd.check_status()
-    expected = "the member requires an auth token, which is sent only to configured endpoints or over verified TLS"
+    expected = "the member requires an auth token; to have it sent without TLS, add this URL to `endpoints`"
     assert reason == f"{foreign_server.url}: {expected}"
     assert authenticate_count(guarded) == before + 1
     assert foreign_server.count("Status") >= 4

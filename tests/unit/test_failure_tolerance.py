@@ -134,7 +134,10 @@ def test_unknown_connectivity_is_single_warning():
     """This happens with `--listen-client-http-urls`, for example, and blocks nothing."""
     status = cluster(3, learner(), without_metrics=("1", "9"))
     assert isinstance(evaluate_promote(status, context(NEW_ID)), Ready)
-    message = "cannot check the peer connectivity of etcd-1, etcd-9: `/metrics` is unavailable at the client URL"
+    message = (
+        "cannot check the peer connectivity of etcd-1, etcd-9: `/metrics` is unavailable at the client URL. These "
+        "checks are skipped too: whether the voters can connect to a new member, the backend quota"
+    )
     assert [(c.verdict.code, c.verdict.message) for c in check_peer_connectivity(status)] == [
         (Code.PEER_CONNECTIVITY_UNKNOWN, message)
     ]

@@ -1,0 +1,107 @@
+"""Replacements of a dead member in unusual installations. Each either works, or is refused before the removal."""
+
+from __future__ import annotations
+
+import shlex
+import subprocess
+import time
+import tomllib
+from contextlib import suppress
+
+import grpc
+import pytest
+
+from memberflow.local.processes import free_port
+from memberflow.membership.codes import Code
+from memberflow.membership.failures import Failure
+from support.harness.auth import PASSWORD, credentials, enable_auth
+from support.harness.core import Cluster, Join, LocalMember, dead_follower, eventually
+from support.harness.etcd_tools import tool
+
+
+def assert_refused(cluster: Cluster, old: str, new: LocalMember, failure: Failure) -> str:
+    """Assert that the dry run and the replacement are refused, and that nothing was sent. Return the hint."""
+    cluster.harness.write_clusters_file()
+    plan = cluster.harness.run("replace", cluster.name, old, new.name, "--peer-url", new.peer_url, "--dry-run")
+    assert plan.code == 5, plan
+    result = cluster.replace(old, new).wait(60)
+    assert (result.code, result.json["failure"], cluster.changes()) == (5, failure, []), result
+    return result.json["hint"]
+
+
+def assert_replaced(replacement: Join) -> None:
+    replacement.start_member()
+    result = replacement.wait()
+    assert (result.code, result.json["outcome"], result.json["verified"]) == (0, "replaced", True), result
+
+
+@pytest.mark.parametrize("setting", ["endpoints", "allow"])
+def test_password_without_tls_requires_clusters_file_to_vouch_for_new_member(harness, tmp_path, setting):
+    cluster = harness.cluster(fresh=True)
+    old, new = (
+        dead_follower(cluster),
+        cluster.new_member(peer_port=(port := free_port()), peer=f"http://127.0.0.4:{port}"),
+    )
+    new.flags = (f"--listen-peer-urls={new.peer_url}",)
+    enable_auth(cluster)
+    cluster.access = credentials(tmp_path, "root", PASSWORD)
+    if setting == "endpoints":
+        hint = assert_refused(cluster, old.name, new, Failure.NEW_MEMBER_UNREACHABLE)
+        assert tomllib.loads(hint.split("`")[1])["endpoints"] == [*cluster.endpoints(), "http://127.0.0.4:PORT"]
+        new.advertised = f"http://127.0.0.4:{new.client_port}"
+        new.flags += (f"--listen-client-urls={new.advertised}",)
+        cluster.extra_endpoints = [new.advertised]
+    else:
+        cluster.access["allow.peer_urls"] = ["http://127.0.0.0/24:*"]
+    assert_replaced(cluster.replace(old.name, new))
+
+
+def test_full_database_is_refused_until_it_is_defragmented(harness):
+    """The new member has the same quota as the others. The remedy is that of the runbook."""
+    flags = ("--quota-backend-bytes=4000000", "--snapshot-count=10", "--snapshot-catchup-entries=10")
+    cluster = harness.cluster(flags=flags)
+    cluster.single_use = True
+    client = cluster.client(cluster.leader())
+    with suppress(grpc.RpcError):
+        for _ in range(5000):
+            revision = client.put("key", b"x" * 20_000).header.revision
+    assert not cluster.accepts_writes()
+    old, new = dead_follower(cluster), cluster.new_member(flags=flags)
+    assert "compact and defragment" in assert_refused(cluster, old.name, new, Failure.DATABASE_FULL)
+    endpoints = ",".join(m.client_url for m in cluster.members[:3] if m is not old)
+    for command in (f"compact --physical {revision}", "defrag", "alarm disarm"):
+        subprocess.run(
+            [tool("etcdctl"), f"--endpoints={endpoints}", "--command-timeout=60s", *command.split()], check=True
+        )
+    assert_replaced(cluster.replace(old.name, new))
+    assert cluster.accepts_writes()
+
+
+def without_http(member: LocalMember) -> LocalMember:
+    member.flags = (f"--listen-client-http-urls=http://127.0.0.1:{free_port()}",)
+    return member
+
+
+def test_dead_member_without_http_is_refused_with_command_that_works(harness):
+    """The new member receives a snapshot. The checks that cannot run are named before its promotion."""
+    cluster = harness.cluster(fresh=True, stable=False)
+    cluster.fill(1, size=5_000)
+    leader = cluster.leader()
+    old = next(m for m in cluster.members if m is not leader)
+    old_id = cluster.id_of(old)
+    for member in cluster.members:
+        member.kill()
+        if member is not old:
+            without_http(member).start()
+    eventually(lambda: harness.run("status", cluster.name, "-o", "endpoints").stdout, "the cluster to restart")
+    cluster.connected_at = time.monotonic()
+    new = without_http(cluster.new_member())
+    hint = assert_refused(cluster, old.name, new, Failure.MEMBER_STATE_UNKNOWN)
+    options = ["--order", "remove-first", "--force"]
+    command = ["memberflow", "replace", cluster.name, old_id, new.name, "--peer-url", new.peer_url, *options]
+    assert command in [shlex.split(text) for text in hint.split("`")[1::2]]
+    replacement = cluster.replace(old_id, new, *options)
+    replacement.member_env()
+    warnings = harness.view(cluster.workflow_id(new, "replace"))["warnings"]
+    assert Code.PEER_CONNECTIVITY_UNKNOWN in [warning["code"] for warning in warnings]
+    assert_replaced(replacement)
