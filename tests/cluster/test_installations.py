@@ -1,4 +1,8 @@
-"""Replacements of a dead member in unusual installations. Each either works, or is refused before the removal."""
+"""
+Replacements of a dead member in unusual installations. Each either works, or is refused before the removal.
+
+The control is `test_replacements.py`, which replaces a dead member in an ordinary installation.
+"""
 
 from __future__ import annotations
 
@@ -15,7 +19,7 @@ from memberflow.local.processes import free_port
 from memberflow.membership.codes import Code
 from memberflow.membership.failures import Failure
 from support.harness.auth import PASSWORD, credentials, enable_auth
-from support.harness.core import Cluster, Join, LocalMember, dead_follower, eventually
+from support.harness.core import Cluster, CommandResult, Join, LocalMember, dead_follower, eventually
 from support.harness.etcd_tools import tool
 
 
@@ -29,22 +33,22 @@ def assert_refused(cluster: Cluster, old: str, new: LocalMember, failure: Failur
     return result.json["hint"]
 
 
-def assert_replaced(replacement: Join) -> None:
+def assert_replaced(replacement: Join) -> CommandResult:
     replacement.start_member()
     result = replacement.wait()
     assert (result.code, result.json["outcome"], result.json["verified"]) == (0, "replaced", True), result
+    return result
 
 
 @pytest.mark.parametrize("setting", ["endpoints", "allow"])
 def test_password_without_tls_requires_clusters_file_to_vouch_for_new_member(harness, tmp_path, setting):
     cluster = harness.cluster(fresh=True)
-    old, new = (
-        dead_follower(cluster),
-        cluster.new_member(peer_port=(port := free_port()), peer=f"http://127.0.0.4:{port}"),
-    )
+    old, port = dead_follower(cluster), free_port()
+    new = cluster.new_member(peer_port=port, peer=f"http://127.0.0.4:{port}")
     new.flags = (f"--listen-peer-urls={new.peer_url}",)
     enable_auth(cluster)
     cluster.access = credentials(tmp_path, "root", PASSWORD)
+    cluster.policy = {"stall_timeout": "30s"}
     if setting == "endpoints":
         hint = assert_refused(cluster, old.name, new, Failure.NEW_MEMBER_UNREACHABLE)
         assert tomllib.loads(hint.split("`")[1])["endpoints"] == [*cluster.endpoints(), "http://127.0.0.4:PORT"]
@@ -104,4 +108,6 @@ def test_dead_member_without_http_is_refused_with_command_that_works(harness):
     replacement.member_env()
     warnings = harness.view(cluster.workflow_id(new, "replace"))["warnings"]
     assert Code.PEER_CONNECTIVITY_UNKNOWN in [warning["code"] for warning in warnings]
-    assert_replaced(replacement)
+    before_promotion, promotion, _ = assert_replaced(replacement).stderr.partition("Promoting")
+    assert promotion
+    assert "These checks are skipped" in " ".join(before_promotion.split())
