@@ -149,10 +149,13 @@ spec:
         - port: 9464
           protocol: TCP
   egress:
-    # etcd members.
+    # etcd members: outside Kubernetes, or the pods of statefulset/etcd.yaml in this namespace.
     - to:
         - ipBlock:
             cidr: 10.0.0.0/24
+        - podSelector:
+            matchLabels:
+              app.kubernetes.io/name: etcd
       ports:
         - port: 2379
           protocol: TCP

@@ -1,18 +1,25 @@
-"""Fixtures for the deployment tests: Temporal with its HTTP API, and the tools that the examples require."""
+"""Fixtures for the deployment tests: Temporal with its HTTP API, the image, and the tools that the examples require."""
 
 from __future__ import annotations
 
 import os
 import shutil
+import subprocess
+from uuid import uuid4
 
 import pytest
-from bare_debian import SUITES, BareDebian
+from bare_debian import PROXY, SUITES, BareDebian
 from provisioning import ROOT, Host, Tools, run, uv
 
 from memberflow.local.processes import free_port
 from memberflow.settings import quiet_runtime
 from support.harness.dev_server import DevServer
 from support.harness.etcd_tools import skip_unavailable
+
+BUILD_TIMEOUT = 10 * 60
+BUILD_COMMAND = next(
+    line for line in (ROOT / "docs" / "deploy.md").read_text().split("`") if line.startswith("docker build")
+)
 
 
 @pytest.fixture(scope="session")
@@ -64,3 +71,44 @@ def systemd_analyze():
 def host(harness, http_port, tmp_path):
     """Return a provisioning host, which has the CLI and Temporal's addresses but no etcd configuration."""
     return Host(harness, f"http://127.0.0.1:{http_port}", tmp_path)
+
+
+@pytest.fixture(scope="session")
+def docker(engine_address):
+    """Return a function that runs the Docker CLI."""
+    if not shutil.which("docker"):
+        skip_unavailable("the Docker CLI is not installed")
+    # Debian's docker has no BuildKit.
+    env = {"DOCKER_HOST": engine_address, "DOCKER_BUILDKIT": "0", "PATH": os.environ["PATH"]}
+    return lambda *args: run("docker", *args, env=env, cwd=ROOT, timeout=BUILD_TIMEOUT)
+
+
+@pytest.fixture(scope="session")
+def base_image(docker, bare_debian, tmp_path_factory):
+    """Yield the name of a minimal Debian image with the packages that the Dockerfile requires."""
+    assert bare_debian.install("python3", "python3-venv", "ca-certificates").code == 0
+    bare_debian.trust_proxy()
+    archive = tmp_path_factory.mktemp("base") / "base.tar"
+    excludes = [
+        f"--exclude=./{directory}/*" for directory in ("proc", "dev", "tmp", "var/cache/apt", "var/lib/apt/lists")
+    ]
+    subprocess.run(
+        ["tar", "-C", bare_debian.directory, *excludes, "-cf", archive, "."], check=True, timeout=BUILD_TIMEOUT
+    )
+    name = f"memberflow-base-{uuid4().hex[:8]}"
+    imported = docker("import", *(f"--change=ENV {key}={path}" for key, path in PROXY.items()), archive, name)
+    assert imported.code == 0, imported
+    archive.unlink()
+    yield name
+    docker("image", "rm", "--force", name)
+
+
+@pytest.fixture(scope="session")
+def built_image(docker, base_image):
+    """Build deploy/Dockerfile with the documented command, and yield its name."""
+    name = f"memberflow-test-{uuid4().hex[:8]}"
+    _, *args = BUILD_COMMAND.replace("memberflow:0.1.0", name).split()
+    built = docker(*args[:1], "--network=host", f"--build-arg=BASE={base_image}", *args[1:])
+    assert built.code == 0, built
+    yield name
+    docker("image", "rm", "--force", name)

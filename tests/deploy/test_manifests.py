@@ -2,18 +2,57 @@
 
 from __future__ import annotations
 
+from copy import deepcopy
+
+import pytest
+from kubernetes_server import ApiServer, kubernetes_program
 from provisioning import ROOT, run
+from statefulset import MANIFESTS, NAMESPACE, STATEFUL_SET, WORKERS, block_with
 
 DEPLOY = ROOT / "deploy"
 # The highest acceptable score from `systemd-analyze security`, out of 100. An unprotected service scores 96.
 MAX_EXPOSURE = 20
 
 
-def test_kubernetes_manifest_matches_schema(tools):
-    """Validation is strict, so unknown fields are rejected."""
-    validate = tools.install("kubernetes-validate", "kubernetes-validate==1.34.*") / "kubernetes-validate"
-    result = run(validate, "--strict", "--kubernetes-version", "1.34", DEPLOY / "kubernetes.yaml", env={})
+@pytest.fixture(scope="module")
+def api_server(shared_harness, tmp_path_factory):
+    """Yield a kube-apiserver with the namespace of docs/kubernetes.md, which enforces Pod Security "restricted"."""
+    with ApiServer(tmp_path_factory.mktemp("kubernetes")) as server:
+        server.start([member.client_url for member in shared_harness.cluster(1).members])
+        commands = [line for line in block_with("create namespace").splitlines() if "create secret" not in line]
+        # No controller runs that would create the service account.
+        for command in (*commands, "kubectl create serviceaccount default"):
+            result = kubectl(server, *command.split()[1:])
+            assert result.code == 0, result
+        yield server
+    shared_harness.clean_up()
+
+
+def kubectl(server, *args):
+    env = {"KUBECONFIG": str(server.kubeconfig), "HOME": str(server.directory)}
+    return run(kubernetes_program("kubectl"), *args, env=env)
+
+
+def test_kubernetes_accepts_manifests(api_server):
+    """Validation is strict, so unknown fields are rejected, and so is any warning."""
+    files = [f"--filename={path}" for path in MANIFESTS]
+    result = kubectl(api_server, "apply", "--validate=strict", "--warnings-as-errors", *files)
     assert result.code == 0, result
+
+
+@pytest.mark.parametrize(("name", "workload"), [("etcd-0", STATEFUL_SET), ("worker", WORKERS)])
+def test_pod_is_admitted_under_restricted_pod_security(api_server, name, workload):
+    """Pod Security is enforced on pods, not on their templates, so the test creates the pod as a controller would."""
+    spec = deepcopy(workload["template"]["spec"])
+    for claim in (template["metadata"]["name"] for template in workload.get("volumeClaimTemplates", ())):
+        spec["volumes"].append({"name": claim, "persistentVolumeClaim": {"claimName": f"{claim}-{name}"}})
+    pods = f"/api/v1/namespaces/{NAMESPACE}/pods"
+    status, response = api_server.request("POST", pods, {"metadata": {"name": name}, "spec": spec})
+    assert status == 201, response
+
+    del spec["securityContext"]["seccompProfile"]  # which the "baseline" level would allow
+    status, response = api_server.request("POST", pods, {"metadata": {"name": f"{name}-control"}, "spec": spec})
+    assert (status, 'violates PodSecurity "restricted' in response.get("message", "")) == (403, True), response
 
 
 def test_compose_file_matches_schema(tools):
