@@ -43,12 +43,11 @@ from support.harness.relay import Fault, FaultKind
 RUNS = int(os.environ.get("RUNS", "5"))
 # A semicolon-separated list of substrings. Only the rows whose name contains one of them are measured.
 ROW_FILTERS = os.environ.get("ROWS", "").split(";")
-MUTATION_RPCS = ("MemberAdd", "MemberPromote", "MemberRemove")
 # gRPC options with which the observer notices within milliseconds that a member has started.
 FAST_RECONNECT = {"grpc.initial_reconnect_backoff_ms": 10, "grpc.max_reconnect_backoff_ms": 10}.items()
 # "result" is the moment at which the client receives the outcome of the join.
 DURATION_COLUMNS = ("start → serving", "serving → voter", "start → voter", "start → result", "response lost → result")
-COUNT_COLUMNS = ("adds", "promotes", "other RPCs", "failed RPCs", "connections", "history events")
+COUNT_COLUMNS = ("adds", "promotes", "all requests", "failed RPCs", "connections", "history events")
 
 #: The monotonic time of each named event in a run.
 Timestamps = dict[str, float]
@@ -110,9 +109,8 @@ class Measurement:
     #: Seconds, keyed by the entries of DURATION_COLUMNS.
     durations: dict[str, float]
     history_events: int = 0
-    #: The number of requests that reached etcd, by method.
+    #: The number of requests that reached etcd, by gRPC method or HTTP path.
     requests: Counter[str] = field(default_factory=Counter)
-    other_rpcs: int = 0
     failed_rpcs: int = 0
     connections: int = 0
 
@@ -120,15 +118,14 @@ class Measurement:
         """Count the requests and connections that the relays recorded."""
         recorded = [request for relay in cluster.relays.values() for request in relay.calls]
         self.requests = Counter(request.method for request in recorded if request.forwarded)
-        self.other_rpcs = sum(count for method, count in self.requests.items() if method not in MUTATION_RPCS)
-        self.failed_rpcs = sum(request.code != "OK" for request in recorded)
+        self.failed_rpcs = sum(request.code not in ("", "OK") for request in recorded)
         self.connections = sum(relay.connections for relay in cluster.relays.values())
 
     @property
     def counts(self) -> tuple[int, ...]:
         """The values for COUNT_COLUMNS."""
         adds, promotes = self.requests["MemberAdd"], self.requests["MemberPromote"]
-        return adds, promotes, self.other_rpcs, self.failed_rpcs, self.connections, self.history_events
+        return adds, promotes, self.requests.total(), self.failed_rpcs, self.connections, self.history_events
 
 
 @dataclass(frozen=True)

@@ -55,7 +55,7 @@ class Fault:
 
 @dataclass
 class RecordedRequest:
-    """A gRPC request that the relay received, or a plain HTTP request that it dropped."""
+    """A gRPC or plain HTTP request that the relay received."""
 
     #: The gRPC method name, or `GET <path>` for plain HTTP.
     method: str
@@ -65,7 +65,7 @@ class RecordedRequest:
     fault: str = ""
     #: Whether the request was forwarded to the member.
     forwarded: bool = False
-    #: The status code of the member's response, or "" if the request was not forwarded.
+    #: The status code of the member's response, or "" for plain HTTP and if the request was not forwarded.
     code: str = ""
     #: The Unix time at which the request ended, or None while it is in flight.
     ended: float | None = None
@@ -148,15 +148,13 @@ class Relay(relay.Relay):
         return response
 
     def allows_http(self, head: bytes) -> bool:
-        """Return whether to forward a plain HTTP request. A request that a fault drops is recorded."""
+        """Record a plain HTTP request and return whether to forward it. Every request has its own connection."""
         method = b" ".join(head.split(b" ", 2)[:2]).decode(errors="replace")
         fault = self.next_fault(method)
-        if fault is None:
-            return True
-        record = RecordedRequest(method, fault=fault.kind)
+        record = RecordedRequest(method, fault=fault.kind if fault else "", forwarded=not fault)
         self.calls.append(record)
         self.end(record)
-        return False
+        return record.forwarded
 
 
 def _record_of(path: str, request: bytes, context: Any, fault: Fault) -> RecordedRequest:
