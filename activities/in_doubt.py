@@ -10,7 +10,8 @@ from temporalio import activity
 from activities.clusters_file import Clusters
 from activities.failures import raise_if_interrupted
 from activities.heartbeat import heartbeating
-from activities.waits import describe_failed_check, poll_interval
+from activities.polling import poll_interval
+from activities.waits import describe_failed_check
 from memberflow.membership.codes import Code
 from memberflow.membership.errors import MemberflowError
 from memberflow.membership.etcd import Etcd

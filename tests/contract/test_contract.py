@@ -31,6 +31,19 @@ def test_avoided_member_is_listed_but_not_queried(backend):
     assert avoided.id not in status.readers
 
 
+def test_signals_for_a_wait_reveal_a_member_that_starts_or_stops(backend):
+    learner = add(backend)
+    assert [m.name for m in backend.etcd.members() if m.id == learner.id] == [""]
+    backend.start(learner)
+    started = eventually(
+        lambda: next((m for m in backend.etcd.members() if m.id == learner.id and m.name), None), "its name"
+    )
+    eventually(lambda: backend.etcd.any_responds(started.client_urls), "its response")
+    backend.kill(learner.id)
+    assert not backend.etcd.any_responds(started.client_urls)
+    assert not backend.etcd.any_responds(())
+
+
 def test_healthy_members_are_connected_to_each_other(backend):
     """No peers are disconnected, the peer port lists all members, and no snapshot send has failed."""
     status = backend.etcd.check_status()

@@ -36,14 +36,14 @@ def test_growing_failure_count_is_reported():
     diagnosis, leader = SnapshotDiagnosis(context(NEW_ID)), StubLeader(28)
     assert diagnosis.explain(leader, make_status(), 0, 0, RECEIVING) == RECEIVING
     leader.failures = 43
-    wait = diagnosis.explain(leader, make_status(), 5, 5, RECEIVING)
+    wait = diagnosis.explain(leader, make_status(), 10, 10, RECEIVING)
     assert (wait.code, wait.stuck) == (Code.SNAPSHOT_FAILING, True)
     assert wait.message == (
         "the leader failed to send the snapshot 43 times; check that etcd-1 can reach http://10.0.0.9:2380, including "
         "with large packets (MTU), and that etcd-9 has free disk space"
     )
-    assert diagnosis.explain(leader, make_status("StateReplicate"), 6, 6, RECEIVING) == RECEIVING
-    assert diagnosis.explain(leader, make_status(), 40, 40, RECEIVING) == RECEIVING
+    assert diagnosis.explain(leader, make_status("StateReplicate"), 11, 11, RECEIVING) == RECEIVING
+    assert diagnosis.explain(leader, make_status(), 45, 45, RECEIVING) == RECEIVING
 
 
 def test_periodic_failures_suggest_systemd_start_timeout():

@@ -17,6 +17,10 @@ from support.fake_etcd.cluster import REVISION, FakeCluster, FakeMember
 LOCALHOST = frozenset({"127.0.0.1", "::1"})
 
 
+def _responds(member: FakeMember) -> bool:
+    return member.alive and member.match > 0 and not member.unresponsive
+
+
 class FakeEtcd:
     """Implements `membership.etcd.Etcd` for a fake cluster."""
 
@@ -49,7 +53,7 @@ class FakeEtcd:
             members = self.members()
             self.leader = cluster.leader
             queried = [m for m in cluster.members.values() if m.id not in avoid]
-            statuses = {m.id: self._status(m) for m in queried if m.alive and m.match and not m.unresponsive}
+            statuses = {m.id: self._status(m) for m in queried if _responds(m)}
             return ClusterStatus(
                 cluster_id=cluster.cluster_id,
                 leader=cluster.leader,
@@ -118,6 +122,11 @@ class FakeEtcd:
             if not self.cluster.has_quorum():
                 raise ClusterUnreachable("linearizable read failed (quorum may be lost)")
             return tuple(m.row for m in self.cluster.members.values())
+
+    def any_responds(self, urls: Collection[str]) -> bool:
+        with self.cluster.lock:
+            self.cluster.sync()
+            return any(_responds(m) and set(m.row.client_urls) & set(urls) for m in self.cluster.members.values())
 
     def commit(self) -> None:
         with self.cluster.lock:

@@ -85,6 +85,9 @@ class FaultyEtcd:
         self._members_polled.set()
         return self._dispatch("members", lambda: self._etcd.members(avoid))
 
+    def any_responds(self, urls: Collection[str]) -> bool:
+        return self._etcd.any_responds(urls)
+
     def resolve(self, hosts: Iterable[str]) -> dict[str, frozenset[str]]:
         return self._etcd.resolve(hosts)
 

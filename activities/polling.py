@@ -1,0 +1,88 @@
+"""
+How often a wait polls etcd, and which requests it sends.
+
+A status check costs two requests per voter, plus one over HTTP. Most long waits end only when a member starts or the
+member list changes, which a single request over an open connection reveals. These waits poll that signal instead.
+"""
+
+from __future__ import annotations
+
+from memberflow.membership.codes import Code
+from memberflow.membership.errors import MemberflowError
+from memberflow.membership.etcd import Etcd
+from memberflow.membership.model import ClusterStatus
+from memberflow.membership.policy import Policy
+from memberflow.membership.verdicts import StepContext
+
+# All durations are in seconds.
+
+# The poll interval is this fraction of the time since the last phase change, within the bounds below. The end of a wait
+# that makes progress is therefore detected about 2% late.
+POLL_INTERVAL_FRACTION = 0.02
+MIN_POLL_INTERVAL = 0.05
+MAX_POLL_INTERVAL = 5.0
+# While the reason for a wait stays the same, the interval grows faster, up to this bound.
+IDLE_POLL_INTERVAL_FRACTION = 0.25
+MAX_IDLE_POLL_INTERVAL = 2.0
+# The minimum interval between polls that scrape `/metrics` or commit a Raft entry. Each scrape costs a member about
+# 10 ms of CPU.
+ENRICHED_POLL_INTERVAL = 0.5
+# The limit across all waits on one worker. A status check takes about 10 ms of CPU, so this leaves most of a core for
+# mutations.
+MAX_POLLS_PER_SECOND = 20
+# How long a wait relies on an unchanged signal before it runs a full status check anyway.
+MAX_STATUS_AGE = 10.0
+
+# The waits that end when a member starts or the member list changes. A member publishes its name as soon as it has
+# found the leader, even if it still needs a snapshot (`publishV3` in server/etcdserver/server.go).
+_WAITS_FOR_A_MEMBER = {
+    Code.MEMBER_NOT_STARTED,
+    Code.VOTER_NEVER_STARTED,
+    Code.RECEIVING_SNAPSHOT,
+    Code.AWAITING_CLIENT_PORT,
+    Code.VOTER_DOWN,
+    Code.FOREIGN_LEARNER_PRESENT,
+}
+
+
+def poll_interval(waited: float, waits: int = 1, unchanged_for: float = 0.0) -> float:
+    """
+    Return the seconds until the next poll.
+
+    `waited` is the time in the current phase and `unchanged_for` the time since the reason for the wait last changed,
+    both in seconds. `waits` is the number of waits running on this worker.
+    """
+    return max(
+        MIN_POLL_INTERVAL,
+        waits / MAX_POLLS_PER_SECOND,
+        min(MAX_POLL_INTERVAL, POLL_INTERVAL_FRACTION * waited),
+        min(MAX_IDLE_POLL_INTERVAL, IDLE_POLL_INTERVAL_FRACTION * unchanged_for),
+    )
+
+
+def max_status_age(policy: Policy) -> float:
+    """Return the seconds for which a status may be reused. This is short enough not to distort any timeout."""
+    shortest_timeout = min(policy.start_timeout, policy.stall_timeout, policy.foreign_learner_timeout)
+    return min(MAX_STATUS_AGE, shortest_timeout.total_seconds() / 10)
+
+
+def is_signal_unchanged(etcd: Etcd, status: ClusterStatus, context: StepContext, code: str) -> bool:
+    """
+    Return whether a cheap request shows that the reason for a wait, which was derived from `status`, still holds.
+
+    Return False if the request fails, or if a wait with this `code` has no such signal.
+    """
+    if code == Code.AWAITING_PEER_CONNECTIONS and len(status.live_voters) > 1:
+        connectivity = etcd.with_peer_connectivity(status, (context.member_id,))
+        return (connectivity.dialed, connectivity.disconnected) == (status.dialed, status.disconnected)
+    is_learner_down = code == Code.NOT_REPLICATING and context.member_id not in status.statuses
+    if code not in _WAITS_FOR_A_MEMBER and not is_learner_down:
+        return False
+    try:
+        members = etcd.members(context.avoid)
+    except MemberflowError:
+        return False
+    if {(m.id, m.name, m.peer_urls) for m in members} != {(m.id, m.name, m.peer_urls) for m in status.members}:
+        return False
+    unresponsive = (m for m in (*status.voters, *status.learners) if m.id not in (*status.statuses, *context.avoid))
+    return not etcd.any_responds([url for m in unresponsive for url in m.client_urls if url not in context.avoid])
