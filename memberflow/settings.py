@@ -146,12 +146,17 @@ def clusters_file() -> Path:
     if path := os.environ.get("MEMBERFLOW_CLUSTERS"):
         return Path(path)
     candidates = clusters_file_candidates()
-    selected = next((path for path in candidates if path.exists()), candidates[-1 if os.geteuid() == 0 else -2])
-    if selected == candidates[0] and selected.exists() and selected.stat().st_uid not in (0, os.geteuid()):
+    selected = next((path for path in candidates if _is_visible(path)), candidates[-1 if os.geteuid() == 0 else -2])
+    if selected == candidates[0] and _is_visible(selected) and selected.stat().st_uid not in (0, os.geteuid()):
         raise InvalidConfiguration(
             f"{selected.absolute()} belongs to another user; if you trust it, set MEMBERFLOW_CLUSTERS to its path"
         )
     return selected
+
+
+def _is_visible(path: Path) -> bool:
+    """Return whether an optional file exists. A service often cannot enter its home, as with systemd's ProtectHome."""
+    return os.access(path, os.F_OK)
 
 
 def clusters_file_candidates() -> tuple[Path, ...]:
@@ -177,7 +182,7 @@ def is_temporal_configured() -> bool:
             _directory_from_env("XDG_CONFIG_HOME", "~/.config"),
             _directory_from_env("HOME", "~") / "Library" / "Application Support",
         )
-        if not any((directory / "temporalio" / "temporal.toml").exists() for directory in directories):
+        if not any(_is_visible(directory / "temporalio" / "temporal.toml") for directory in directories):
             return False
     return "target_host" in _load_sdk_options()
 
