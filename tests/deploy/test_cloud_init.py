@@ -1,15 +1,12 @@
-"""Validates the user data in deploy/provisioning/cloud-init, and runs its join unit against a real cluster."""
+"""Validates the user data in deploy/provisioning/cloud-init, and runs its unit under systemd against a real cluster."""
 
 from __future__ import annotations
 
 import hashlib
+import json
 import os
 import re
-import shlex
 import shutil
-import sys
-from collections import defaultdict
-from pathlib import Path
 
 import pytest
 import yaml
@@ -20,17 +17,8 @@ from support.harness.etcd_tools import skip_unavailable
 USER_DATA = EXAMPLES / "cloud-init" / "user-data.yaml"
 CONFIG = yaml.safe_load(USER_DATA.read_text())
 FILES = {file["path"]: file["content"] for file in CONFIG["write_files"]}
-UNIT_DIRECTORY = "/etc/systemd/system"
-
-
-def parse_unit(name):
-    """Return the values of each key in a unit file, in order."""
-    settings = defaultdict(list)
-    for line in FILES[f"{UNIT_DIRECTORY}/{name}"].splitlines():
-        if "=" in line and not line.startswith("#"):
-            key, value = line.split("=", 1)
-            settings[key].append(value)
-    return settings
+UNIT, ENV_FILE = "/etc/systemd/system/etcd.service", "/etc/etcd/etcd.env"
+BOOT_TIMEOUT = 10 * 60
 
 
 @pytest.fixture(scope="session")
@@ -57,82 +45,78 @@ def test_user_data_matches_cloud_init_schema(cloud_config_schema, tools):
     assert USER_DATA.read_text().startswith("#cloud-config\n")
 
 
-def test_units_pass_systemd_analyze(systemd_analyze, tmp_path):
-    """The units are verified in a root directory that contains only the programs that they run."""
-    for path, content in FILES.items():
-        (tmp_path / path[1:]).parent.mkdir(parents=True, exist_ok=True)
-        (tmp_path / path[1:]).write_text(content)
-    for program in ("/usr/local/bin/etcd", "/usr/local/bin/memberflow", "/bin/sh", "/bin/systemctl"):
-        (tmp_path / program[1:]).parent.mkdir(parents=True, exist_ok=True)
-        (tmp_path / program[1:]).write_text("#!/bin/sh\n")
-        (tmp_path / program[1:]).chmod(0o755)
+def test_unit_passes_systemd_analyze(systemd_analyze, tmp_path):
+    """The unit is verified in a root directory that contains only the program that it runs."""
+    write_files(tmp_path, {**FILES, "/usr/local/bin/memberflow": "#!/bin/sh\n"})
+    (tmp_path / "usr/local/bin/memberflow").chmod(0o755)
     shutil.copytree("/lib/systemd/system", tmp_path / "usr/lib/systemd/system", symlinks=True)
-    names = [Path(path).name for path in FILES if path.startswith(UNIT_DIRECTORY)]
-    result = run(systemd_analyze, "verify", "--man=no", f"--root={tmp_path}", *names, env={"PATH": "/usr/bin:/bin"})
-    assert result.code == 0, result
-    assert not [line for line in result.stderr.splitlines() if any(name in line for name in names)], result
+    command = (systemd_analyze, "verify", "--man=no", f"--root={tmp_path}", "etcd.service")
+    result = run(*command, env={"PATH": "/usr/bin:/bin"})
+    assert (result.code, "etcd.service" in result.stderr) == (0, False), result
 
 
-class JoinUnit:
-    """Runs the commands of memberflow-join.service as systemd would, with a directory as the machine's root."""
-
-    def __init__(self, host, cluster, member):
-        self.host, self.member = host, member
-        self.root = host.directory / "root"
-        for directory in ("etc/etcd", "run", "var/lib/etcd"):
-            (self.root / directory).mkdir(parents=True, exist_ok=True)
-        self.variables = {"CLUSTER": cluster.name, "NAME": member.name, "PEER_URL": member.peer_url}
-
-    @property
-    def member_env(self):
-        return self.root / "etc/etcd/join.env"
-
-    def run(self):
-        """Return the result of the first failed command, or else of the last. Return None if the unit is skipped."""
-        join = parse_unit("memberflow-join.service")
-        (condition,) = join["ConditionPathExists"]
-        if Path(self._localize(condition.removeprefix("!"))).exists():
-            return None
-        for command in join["ExecStart"]:
-            expanded = re.sub(r"\$\{(\w+)\}", lambda match: self.variables[match[1]], command).replace("$$", "$")
-            argv = [self._localize(word) for word in shlex.split(expanded)]
-            if argv[0] == "/bin/systemctl":
-                assert argv[1:] == ["enable", "--now", "--no-block", "etcd.service"]
-                self.host.start_member(self.member, self.member_env)
-                continue
-            result = self.host.run(*argv, **self.variables)
-            if result.code:
-                return result
-        return result
-
-    def _localize(self, text):
-        text = re.sub(r"(?<![\w.])/(etc|run|var)/", rf"{self.root}/\1/", text)
-        return text.replace("/usr/local/bin/memberflow", str(Path(sys.executable).with_name("memberflow")))
+def write_files(root, files):
+    for path, content in files.items():
+        (root / path[1:]).parent.mkdir(parents=True, exist_ok=True)
+        (root / path[1:]).write_text(content)
 
 
-def test_join_unit_makes_machine_a_voter(host, harness):
-    """On later boots, the unit fails if the data directory is missing, and is skipped if it exists."""
+def run_commands(url, checksum):
+    """Return the `runcmd` lines as the script that cloud-init runs, for an executable with this URL and checksum."""
+    return re.sub(r"https://\S+", url, "\n".join(CONFIG["runcmd"])).replace("0" * 64, checksum)
+
+
+@pytest.mark.timeout(3 * BOOT_TIMEOUT)
+@pytest.mark.parametrize("settings", ["flags", "config-file"])
+def test_unit_joins_restarts_and_replaces_itself_under_systemd(settings, bare_debian, dist, harness, tmp_path):
+    """`systemctl start` returns only once etcd has notified systemd, which it must do as the unit's main process."""
+    installed = bare_debian.install("systemd-sysv", "dbus", "python3", "curl")
+    assert installed.code == 0, installed
     cluster = harness.cluster()
+    cluster.single_use = True
     new = cluster.new_member()
-    join_unit = JoinUnit(host, cluster, new)
-    first_boot = join_unit.run()
-    assert first_boot.code == 0, first_boot
-    assert new.name in host.voters(cluster)
+    harness.write_clusters_file()
+    variables = {"CLUSTER": cluster.name, "NAME": new.name, "PEER_URL": new.peer_url, "CLIENT_URL": new.client_url}
+    variables["TEMPORAL_ADDRESS"] = harness.server.address
+    assert list(variables) == re.findall(r"^(?!ETCD_)(\w+)=", FILES[ENV_FILE], re.MULTILINE)
+    files = {**FILES, ENV_FILE: "".join(f"{key}={value}\n" for key, value in variables.items())}
+    if settings == "config-file":
+        files[UNIT] = re.sub(r"\\\n(.*\\\n)*.*", "--config-file /etc/etcd/etcd.yaml", FILES[UNIT])
+        config = {"name": new.name, "data-dir": "/var/lib/etcd", "initial-cluster-state": "new"}
+        config |= dict.fromkeys(("listen-peer-urls", "initial-advertise-peer-urls"), new.peer_url)
+        config |= dict.fromkeys(("listen-client-urls", "advertise-client-urls"), new.client_url)
+        files["/etc/etcd/etcd.yaml"] = yaml.safe_dump(config)
+    write_files(bare_debian.directory, files)
+    shutil.copy(new.binary, bare_debian.directory / "usr/local/bin/etcd")
+    [executable] = dist.glob("*.pyz")
+    watch = f"TEMPORAL_ADDRESS={harness.server.address} memberflow watch {cluster.name} {new.name} --json >{tmp_path}"
+    script = f"""
+        trap 'systemctl disable --now etcd; rm -rf /var/lib/etcd; journalctl -u etcd -o cat | grep -v ^{{ >&2' EXIT
+        id etcd || useradd --system etcd
+        export SHIV_ROOT=/var/cache/memberflow
+        {run_commands(executable.as_uri(), hashlib.sha256(executable.read_bytes()).hexdigest())}
+        systemctl start etcd
+        {watch}/joined.json
+        readlink /proc/$(systemctl show etcd --property=MainPID --value)/exe
 
-    boot_without_data = join_unit.run()
-    assert boot_without_data.code == 5, boot_without_data
-    assert "its data directory is missing" in boot_without_data.stdout
+        cp {ENV_FILE} /root/etcd.env
+        echo TEMPORAL_ADDRESS=127.0.0.1:1 >>{ENV_FILE}
+        systemctl restart etcd
+        cp /root/etcd.env {ENV_FILE}
 
-    (join_unit.root / "var/lib/etcd/member").mkdir()
-    assert join_unit.run() is None
-
-
-def test_units_agree_on_env_file_and_data_directory():
-    join, etcd = parse_unit("memberflow-join.service"), parse_unit("etcd.service")
-    (env_file,) = re.findall(r"--env-file (\S+)", join["ExecStart"][0])
-    assert env_file in etcd["EnvironmentFile"]
-    assert "ETCD_DATA_DIR=/var/lib/etcd\n" in FILES["/etc/etcd/etcd.env"]
-    assert join["ConditionPathExists"] == ["!/var/lib/etcd/member"]
+        systemctl stop etcd
+        rm -r /var/lib/etcd/member
+        systemctl start etcd
+        {watch}/replaced.json
+        systemctl show etcd --property=ActiveState,NRestarts
+        """
+    result = bare_debian.boot(script, tmp_path.parent, {}, timeout=BOOT_TIMEOUT)
+    assert result.code == 0, result
+    assert {"/usr/local/bin/etcd", "ActiveState=active", "NRestarts=0"} <= set(result.stdout.splitlines()), result
+    joined, replaced = (json.loads((tmp_path / f"{name}.json").read_text()) for name in ("joined", "replaced"))
+    assert (joined["outcome"], replaced["outcome"]) == ("promoted", "replaced")
+    voter_ids = {f"{member.ID:x}" for member in cluster.member_list() if not member.isLearner}
+    assert (len(voter_ids), joined["member_id"] in voter_ids, replaced["member_id"] in voter_ids) == (4, False, True)
 
 
 @pytest.mark.parametrize("checksum_matches", [True, False])
@@ -143,9 +127,6 @@ def test_executable_installed_only_if_checksum_matches(tmp_path, checksum_matche
     (tmp_path / "systemctl").write_text(f"#!/bin/sh\ntouch {started}\n")
     (tmp_path / "systemctl").chmod(0o755)
     checksum = hashlib.sha256(program.read_bytes()).hexdigest() if checksum_matches else "1" * 64
-    script = (
-        "\n".join(CONFIG["runcmd"]).replace("/usr/local/bin/memberflow", str(installed)).replace("0" * 64, checksum)
-    )
-    script = re.sub(r"https://\S+", program.as_uri(), script)
+    script = run_commands(program.as_uri(), checksum).replace("/usr/local/bin/memberflow", str(installed))
     result = run("sh", "-c", script, env={"PATH": f"{tmp_path}:/usr/bin:/bin"})
     assert (result.code == 0, started.exists(), os.access(installed, os.X_OK)) == (checksum_matches,) * 3, result

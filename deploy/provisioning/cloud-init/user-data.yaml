@@ -1,21 +1,16 @@
 #cloud-config
-# Joins a machine to an etcd cluster on first boot. The machine image must contain etcd, Python 3.11 or later, an `etcd`
-# user, and the certificates referenced in etcd.env. memberflow needs only the Temporal address here, no etcd credentials.
+# Runs an etcd member that joins its cluster on first boot, restarts with its data, and replaces itself after losing its
+# disk. The machine image must contain etcd, Python 3.11 or later, an `etcd` user, and the certificates referenced below.
+# memberflow needs only the Temporal address here, no etcd credentials.
 write_files:
-  # Per-machine settings and the Temporal address. The machine's IP address also appears three times in etcd.env.
-  - path: /etc/memberflow/machine.env
+  - path: /etc/etcd/etcd.env
     content: |
       CLUSTER=prod
       NAME=etcd-4
       PEER_URL=https://10.0.0.14:2380
+      CLIENT_URL=https://10.0.0.14:2379
       TEMPORAL_ADDRESS=temporal.example:7233
 
-  - path: /etc/etcd/etcd.env
-    content: |
-      ETCD_DATA_DIR=/var/lib/etcd
-      ETCD_LISTEN_PEER_URLS=https://10.0.0.14:2380
-      ETCD_LISTEN_CLIENT_URLS=https://10.0.0.14:2379
-      ETCD_ADVERTISE_CLIENT_URLS=https://10.0.0.14:2379
       ETCD_CERT_FILE=/etc/etcd/tls/server.crt
       ETCD_KEY_FILE=/etc/etcd/tls/server.key
       ETCD_TRUSTED_CA_FILE=/etc/etcd/tls/ca.crt
@@ -25,60 +20,37 @@ write_files:
       ETCD_PEER_TRUSTED_CA_FILE=/etc/etcd/tls/ca.crt
       ETCD_PEER_CLIENT_CERT_AUTH=true
 
-  # memberflow-join.service enables this unit, because etcd cannot start until the member env has been written.
   - path: /etc/systemd/system/etcd.service
     content: |
       [Unit]
       Description=etcd
       Wants=network-online.target
       After=network-online.target
+      # A missing mount would look like a lost disk.
+      RequiresMountsFor=/var/lib/etcd
 
       [Service]
       Type=notify
-      # etcd reports ready only after receiving the snapshot. The default 90s timeout would interrupt a large transfer.
+      # A new member waits for its join and then receives a snapshot. The default 90s timeout would interrupt both.
       TimeoutStartSec=infinity
       User=etcd
       EnvironmentFile=/etc/etcd/etcd.env
-      # The member env applies only to the first start. After that, the data directory determines the member's identity.
-      EnvironmentFile=/etc/etcd/join.env
-      ExecStart=/usr/local/bin/etcd
+      # The memberflow executable unpacks itself on its first run.
+      Environment=SHIV_ROOT=%C/memberflow
+      CacheDirectory=memberflow
+      ExecStart=/usr/local/bin/memberflow exec ${CLUSTER} -- /usr/local/bin/etcd \
+        --name ${NAME} --data-dir /var/lib/etcd \
+        --listen-peer-urls ${PEER_URL} --initial-advertise-peer-urls ${PEER_URL} \
+        --listen-client-urls ${CLIENT_URL} --advertise-client-urls ${CLIENT_URL}
       StateDirectory=etcd
       StateDirectoryMode=0700
       LimitNOFILE=65536
-      Restart=on-failure
+      # etcd may exit with code 0 when its member is removed.
+      Restart=always
       RestartSec=5
       NoNewPrivileges=yes
       ProtectHome=yes
       ProtectSystem=strict
-
-      [Install]
-      WantedBy=multi-user.target
-
-  # Becomes active once the member is a voter. Safe to run on every boot: it is skipped if the member already has data.
-  - path: /etc/systemd/system/memberflow-join.service
-    content: |
-      [Unit]
-      Description=Join this machine to its etcd cluster
-      Wants=network-online.target
-      After=network-online.target
-      ConditionPathExists=!/var/lib/etcd/member
-      # Never stop retrying, because Temporal or the workers can be unavailable for a long time.
-      StartLimitIntervalSec=0
-
-      [Service]
-      Type=oneshot
-      RemainAfterExit=yes
-      TimeoutStartSec=infinity
-      EnvironmentFile=/etc/memberflow/machine.env
-      ExecStart=/bin/sh -c '/usr/local/bin/memberflow join "$$CLUSTER" "$$NAME" --peer-url "$$PEER_URL" --until added --env-file /etc/etcd/join.env --json >/run/memberflow-join.json'
-      # A voter that has lost its data must not start under its old member ID.
-      ExecStart=/bin/sh -c '! grep -q already-voter /run/memberflow-join.json || [ -e /var/lib/etcd/member ] || { echo "Error: $$NAME is already a voter, but its data directory is missing. Replace it with a member that has a new name."; exit 5; }'
-      ExecStart=/bin/systemctl enable --now --no-block etcd.service
-      ExecStart=/usr/local/bin/memberflow watch ${CLUSTER} ${NAME}
-      Restart=on-failure
-      RestartSec=10
-      # These exit codes need an operator: 1 (failed or cancelled), 2 (invalid configuration) and 5 (refused).
-      RestartPreventExitStatus=1 2 5
 
       [Install]
       WantedBy=multi-user.target
@@ -91,4 +63,4 @@ runcmd:
   - echo "0000000000000000000000000000000000000000000000000000000000000000  /usr/local/bin/memberflow" | sha256sum --check
   - chmod 0755 /usr/local/bin/memberflow
   - systemctl daemon-reload
-  - systemctl enable --now --no-block memberflow-join.service
+  - systemctl enable --now --no-block etcd.service
