@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from memberflow.membership.codes import Code
 from memberflow.membership.failures import Failure
 from support.faults.disks import diverge, hung_disk, make_leader
@@ -57,17 +59,30 @@ def test_diverged_leader_is_reported_and_never_copied(harness):
     assert set(states(harness, cluster).values()) == {"healthy"}
 
 
-def test_diverged_learner_is_not_promoted(harness):
+def test_divergence_without_a_majority_refuses_every_change(harness):
+    cluster = harness.cluster(2, fresh=True, stable=False)
+    first, second = cluster.members
+    assert cluster.replace(second.name, cluster.new_member(), "--dry-run", "--force").wait().code == 0
+    diverge(cluster, second)
+    for member in (first, second):
+        result = cluster.replace(member.name, cluster.new_member(), "--force").wait()
+        assert_refused(result, Failure.DATA_DIVERGED)
+        assert all(name in result.json["reason"] for name in (first.name, second.name, "31")), result
+    assert not cluster.changes()
+
+
+@pytest.mark.parametrize("is_diverged", [True, False], ids=["diverged", "control"])
+def test_learner_is_promoted_only_with_the_voters_revision(harness, is_diverged):
     cluster = harness.cluster(fresh=True)
     new = cluster.new_member()
     join = cluster.join(new, "--hold-before", "promote")
     join.start_member()
     eventually(lambda: harness.held(cluster.workflow_id(new)), "the join to wait for approval")
-    diverge(cluster, new)
+    diverge(cluster, *([new] if is_diverged else []))
     harness.resume(cluster.workflow_id(new))
     result = join.wait()
-    assert (result.json["outcome"], Failure.DATA_DIVERGED in result.stdout) == ("rolled-back", True), result
-    assert not cluster.sent("MemberPromote")
+    assert result.json["outcome"] == ("rolled-back" if is_diverged else "promoted"), result
+    assert (Failure.DATA_DIVERGED in result.stdout) == (not cluster.sent("MemberPromote")) == is_diverged
 
 
 def test_undialable_learner_is_not_promoted_with_long_election_timeout(harness):
