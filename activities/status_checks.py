@@ -114,7 +114,7 @@ class StatusChecks:
                 for learner in unmanaged_learners
             )
             peer_status = status.without(*(learner.id for learner in status.learners)) if lock.holder else status
-            endpoint_checks = check_configured_endpoints(status, self._clusters.endpoints(cluster))
+            endpoint_checks = check_configured_endpoints(status, self._clusters.endpoints(cluster), cluster)
             checks = (*check_peer_connectivity(peer_status), *check_zombies(status), *endpoint_checks)
             return Inspection(cluster, status, lock, (*warnings(checks), *learner_warnings))
 

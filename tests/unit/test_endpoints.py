@@ -71,11 +71,11 @@ def test_stale_endpoints_are_warning(endpoints, expected, suggested):
     status = cluster(3, down=("3",))
     first, second = (replace(status.statuses[i], urls=urls) for i, urls in (("1", (ONE, NAME)), ("2", (TWO,))))
     status = replace(status, statuses={"1": first, "2": second})
-    actual = warnings(check_configured_endpoints(status, endpoints))
+    actual = warnings(check_configured_endpoints(status, endpoints, "prod"))
     assert [(w.code, w.message, w.hint.rpartition(": ")[2]) for w in actual] == (
         [(Code.ENDPOINTS_STALE, expected, f"`endpoints = {json.dumps(suggested)}`")] if expected else []
     )
-    leaderless = check_configured_endpoints(replace(status, leader=""), (THREE, TWO, ONE))
+    leaderless = check_configured_endpoints(replace(status, leader=""), (THREE, TWO, ONE), "prod")
     assert [(c.verdict.message, c.verdict.hint) for c in leaderless] == [(NONE_HEALTHY, "")]  # nothing to suggest
 
 
