@@ -7,6 +7,7 @@ import re
 import shlex
 import shutil
 import sys
+from pathlib import Path
 
 import pytest
 import yaml
@@ -25,10 +26,15 @@ VERSIONS = {"2.14": ["ansible-core==2.14.*"], "2.19": ["ansible-core==2.19.*", "
 AS_NOBODY = ("setpriv", "--reuid=65534", "--regid=65534", "--clear-groups", "--inh-caps=+dac_read_search")
 AS_NOBODY = (*AS_NOBODY, "--ambient-caps=+dac_read_search")
 SYSTEMCTL_STUB = """#!/bin/sh
+[ $1 = --no-block ] && shift
 case $1 in
-    show) echo LoadState=loaded && echo ActiveState=inactive ;;
-    is-enabled) exit 1 ;;
-    start) exec {start} ;;
+    show)
+        [ -e /proc/$(cat {pid} || echo none)/cwd ] && state=active || state=inactive
+        printf 'LoadState=loaded\\nActiveState=%s\\nExecStart={{ argv[]=%s }}\\n' $state "$(cat {exec_start})" ;;
+    is-enabled) [ -e {pid} ] && echo enabled || exit 1 ;;
+    start)
+        TEMPORAL_ADDRESS={temporal} setsid $(cat {exec_start}) >>{log} 2>&1 &
+        echo $! >{pid} ;;
 esac
 """
 
@@ -60,9 +66,18 @@ class Playbook:
         shutil.chown(self.home, 65534, 65534)
         systemctl = host.directory / "bin" / "systemctl"
         systemctl.parent.mkdir()
-        systemctl.write_text(SYSTEMCTL_STUB.format(start=host.start_script(member, host.directory / "join.env")))
+        self.exec_start, self.pid_file = host.directory / "exec-start", host.directory / "etcd.pid"
+        self.etcd_command = (
+            f"{member.binary} --name={member.name} --data-dir={host.directory}/data "
+            f"--listen-peer-urls={member.peer_url} --initial-advertise-peer-urls={member.peer_url} "
+            f"--listen-client-urls={member.client_url} --advertise-client-urls={member.advertised}"
+        )
+        memberflow = Path(sys.executable).with_name("memberflow")
+        self.exec_start.write_text(f"{memberflow} exec {cluster.name} -- {self.etcd_command}")
+        paths = {"exec_start": self.exec_start, "pid": self.pid_file, "log": host.directory / "etcd.log"}
+        systemctl.write_text(SYSTEMCTL_STUB.format(temporal=host.harness.server.address, **paths))
         systemctl.chmod(0o755)
-        cluster.cleanups.append(lambda: host.kill_pid_in(host.directory / f"{member.name}.pid"))
+        cluster.cleanups.append(lambda: host.kill_pid_in(self.pid_file))
         self.sudoers = host.directory / "sudoers"
         self.sudoers.write_text(
             f'Defaults secure_path="{host.directory}/bin:/usr/sbin:/usr/bin:/sbin:/bin"\n'
@@ -73,7 +88,6 @@ class Playbook:
             "ansible_python_interpreter": sys.executable,
             "member_cluster": cluster.name,
             "member_peer_urls": [member.peer_url],
-            "member_env_file": str(host.directory / "join.env"),
         }
 
     def run(self, *options, **variables):
@@ -106,14 +120,10 @@ def test_collection_passes_ansible_lint(tools, tmp_path):
 
 
 def test_playbook_adds_and_removes_member(ansible, host, harness):
-    """Check mode shows the diff without changing anything, and a second run after the join is idempotent."""
+    """Check mode shows the diff without changing anything, and a re-run succeeds, even if etcd has stopped."""
     cluster = harness.cluster()
     new = cluster.new_member()
     playbook = Playbook(ansible, host, cluster, new)
-
-    no_directory = playbook.run("--check", "--diff", member_env_file="/nowhere/join.env")
-    assert no_directory.code == 2, no_directory
-    assert f"Directory /nowhere does not exist on {new.name}. Install etcd" in no_directory.stdout, no_directory
 
     check_mode = playbook.run("--check", "--diff")
     assert check_mode.code == 0, check_mode
@@ -126,27 +136,39 @@ def test_playbook_adds_and_removes_member(ansible, host, harness):
     second_run = playbook.run()
     assert "changed=0" in second_run.stdout, second_run
 
+    member_id = cluster.id_of(new)
+    host.kill_pid_in(playbook.pid_file)
+    restarted = playbook.run()
+    assert (restarted.code, cluster.id_of(new)) == (0, member_id), restarted
+
     removed = playbook.run(member_state="absent")
     assert removed.code == 0, removed
     assert new.name not in host.voters(cluster)
 
 
-def test_playbook_requires_replaces_for_reinstalled_host(ansible, host, harness):
-    """The host's old member is still a voter, so etcd must not start. The error names the option that replaces it."""
+def test_playbook_requires_a_unit_with_exec(ansible, host, harness):
+    cluster = harness.cluster()
+    playbook = Playbook(ansible, host, cluster, cluster.new_member())
+    playbook.exec_start.write_text(playbook.etcd_command)
+    failed = playbook.run()
+    assert (failed.code, len(cluster.member_list()), playbook.pid_file.exists()) == (2, 3, False), failed
+
+
+@pytest.mark.parametrize("is_explicit", [False, True], ids=["by-exec", "member_replaces"])
+def test_playbook_replaces_reinstalled_host(is_explicit, ansible, host, harness):
+    """The host's old member is still a voter, but its data is gone."""
     cluster = harness.cluster()
     cluster.single_use = True
     reinstalled = follower(cluster)
     reinstalled.kill()
     old_id = cluster.id_of(reinstalled)
     playbook = Playbook(ansible, host, cluster, reinstalled)
-    failed = playbook.run()
-    assert failed.code == 2, failed
-    assert f"the option `replaces: {old_id}`" in failed.stdout
-    check_mode = playbook.run("--check", "--diff", member_replaces=old_id)
-    assert check_mode.code == 0, check_mode
-    assert f"-{reinstalled.name} {old_id} voter" in check_mode.stdout
-    assert f"+{reinstalled.name} (new) voter" in check_mode.stdout
-    replaced = playbook.run(member_replaces=old_id)
+    if is_explicit:
+        check_mode = playbook.run("--check", "--diff", member_replaces=old_id)
+        assert check_mode.code == 0, check_mode
+        assert f"-{reinstalled.name} {old_id} voter" in check_mode.stdout
+        assert f"+{reinstalled.name} (new) voter" in check_mode.stdout
+    replaced = playbook.run(**({"member_replaces": old_id} if is_explicit else {}))
     assert replaced.code == 0, replaced
     assert cluster.id_of(reinstalled) != old_id
     assert len(host.voters(cluster)) == 3

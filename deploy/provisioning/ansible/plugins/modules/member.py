@@ -194,7 +194,8 @@ def main() -> None:
         module.exit_json(changed=diff["before"] != diff["after"], diff=diff)
     until_args = ["--until", "added"] if params["state"] == "present" and params["until"] == "added" else []
     output = run_memberflow(module, *change_args, *until_args, "--timeout", params["timeout"])
-    if output["outcome"] == "already-voter" and not output["verified"]:
+    # With `until: added`, the caller has yet to start etcd, so a voter that is down is only a warning.
+    if output["outcome"] == "already-voter" and not output["verified"] and not until_args:
         message = (
             f"{params['name']} is already a voter, but could not be verified as healthy. If its data directory is "
             f"intact, start etcd with it. If the data is lost, {replace_hint(output['member_id'])}"

@@ -6,10 +6,7 @@ member_state: present
 member_replaces: "{{ omit }}"
 # Confirms that etcd's clients have this host's endpoint. Required if it replaces the only voter, on another host.
 member_clients_updated: false
-# Where to write the member env, the ETCD_* variables for the member's first start. The etcd unit must load this file
-# (EnvironmentFile=/etc/etcd/join.env). It must also set TimeoutStartSec=infinity, or systemd kills the new member after
-# 90s, possibly in the middle of a large snapshot transfer.
-member_env_file: /etc/etcd/join.env
+# The host's etcd unit. Its ExecStart must be prefixed with `memberflow exec CLUSTER --`, as in the cloud-init example.
 member_service: etcd.service
 # Host on which `memberflow` runs. TEMPORAL_ADDRESS must be set in its environment.
 member_runner: localhost

@@ -1,16 +1,11 @@
-# Check the host before changing the cluster. If writing the member env failed later, a learner would be left behind.
-- name: Check the directory for the member env file
-  ansible.builtin.stat:
-    path: "{{ member_env_file | dirname }}"
+# Check the host before changing the cluster. Without memberflow, an etcd that has no data would found its own cluster.
+- name: Check that the etcd unit uses memberflow exec
+  ansible.builtin.systemd_service:
+    name: "{{ member_service }}"
+    daemon_reload: true
   become: true
-  register: member_env_dir
-  when: member_state == "present"
-
-- name: Assert that the directory exists
-  ansible.builtin.assert:
-    that: member_env_dir.stat.exists
-    fail_msg: "Directory {{ member_env_file | dirname }} does not exist on {{ inventory_hostname }}. Install etcd first, or set member_env_file."
-    quiet: true
+  register: member_unit
+  failed_when: "'memberflow exec' not in member_unit.status.ExecStart | default('')"
   when: member_state == "present"
 
 - name: Add or remove the member
@@ -24,30 +19,18 @@
     until: added
   delegate_to: "{{ member_runner }}"
   become: false
-  register: member_change
-
-- name: Write the member env file
-  ansible.builtin.copy:
-    dest: "{{ member_env_file }}"
-    mode: "0644"
-    content: |
-      {% for key, value in member_change.member_env | dictsort %}
-      {{ key }}={{ value | quote }}
-      {% endfor %}
-  become: true
-  register: member_env_written
-  when: member_change.member_env is defined
 
 - name: Start etcd
   ansible.builtin.systemd_service:
     name: "{{ member_service }}"
     enabled: true
-    state: "{{ member_env_written is changed | ternary('restarted', 'started') }}"
-    daemon_reload: true
+    state: started
+    no_block: true
   become: true
-  when: member_change.member_env is defined
+  when: member_state == "present"
 
-- name: Wait for the member to be promoted
+# A host that has lost its data is first reported as an unhealthy voter, until `memberflow exec` has replaced it.
+- name: Wait until the member is a healthy voter
   memberflow.etcd.member:
     cluster: "{{ member_cluster }}"
     name: "{{ member_name }}"
@@ -56,4 +39,7 @@
     clients_updated: "{{ member_clients_updated }}"
   delegate_to: "{{ member_runner }}"
   become: false
-  when: member_change.member_env is defined
+  register: member_voter
+  until: member_voter.output.outcome | default('') != "already-voter"
+  retries: 4
+  when: member_state == "present" and not ansible_check_mode
