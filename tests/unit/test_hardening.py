@@ -166,8 +166,8 @@ def images():
 
 
 def test_third_party_images_are_pinned_by_digest():
-    """A tag can be moved at any time. Our own image has no digest until it is built."""
-    third_party = [image for image in images() if image != "build" and not re.fullmatch(r"memberflow(:[\d.]+)?", image)]
+    """A tag can be moved at any time. Our own images have no digest until they are built."""
+    third_party = [image for image in images() if not re.fullmatch(r"build|memberflow(-etcd)?(:[\d.]+)?", image)]
     assert len(third_party) >= 3
     for image in third_party:
         assert re.fullmatch(r"[\w./-]+:[\w.-]+@sha256:[0-9a-f]{64}", image), image
