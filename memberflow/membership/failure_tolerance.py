@@ -6,9 +6,9 @@ from itertools import combinations
 from urllib.parse import urlsplit
 
 from memberflow.membership.codes import Code
-from memberflow.membership.model import ClusterStatus, Member
+from memberflow.membership.model import ClusterStatus, Member, quorum
 from memberflow.membership.names import host_port_of, is_loopback, is_unspecified
-from memberflow.membership.verdicts import Warn, quorum
+from memberflow.membership.verdicts import Warn
 
 # Taking peer connectivity into account means trying every set of voters that could fail, which is 256 sets for nine
 # voters. With more live voters than this, connectivity is ignored.

@@ -13,7 +13,7 @@ from memberflow.membership.failure_tolerance import (
     keeps_failure_tolerance,
 )
 from memberflow.membership.failures import Failure
-from memberflow.membership.model import ClusterStatus, Member, Phase
+from memberflow.membership.model import ClusterStatus, Member, Phase, quorum
 from memberflow.membership.names import host_port_of, is_loopback, is_same_host, try_parse_url
 from memberflow.membership.policy import MAX_ELECTION_TIMEOUT
 from memberflow.membership.verdicts import (
@@ -30,7 +30,6 @@ from memberflow.membership.verdicts import (
     format_revisions,
     hint_for_foreign_learner,
     parse_version,
-    quorum,
     refuse_if_diverged,
     refuse_promoted_learner,
     refuse_zombie,

@@ -5,8 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from memberflow.membership.errors import ClusterUnreachable
-from memberflow.membership.model import Member, build_member_env
-from memberflow.membership.verdicts import quorum
+from memberflow.membership.model import Member, build_member_env, quorum
 
 
 def quorum_loss_error(members: tuple[Member, ...], unresponsive: Mapping[str, str]) -> ClusterUnreachable | None:

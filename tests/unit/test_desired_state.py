@@ -14,9 +14,8 @@ from memberflow.membership.checks import first_refusal
 from memberflow.membership.codes import Code
 from memberflow.membership.desired_state import plan_changes
 from memberflow.membership.failures import Failure
-from memberflow.membership.model import Alarm, Member
+from memberflow.membership.model import Alarm, Member, quorum
 from memberflow.membership.policy import Policy
-from memberflow.membership.verdicts import quorum
 from memberflow.messages.apply import ApplyRequest, DesiredMember
 
 

@@ -18,10 +18,10 @@ from memberflow.membership.join_rules import (
     evaluate_sync,
     has_split_view,
 )
-from memberflow.membership.model import Alarm, RaftProgress
+from memberflow.membership.model import Alarm, RaftProgress, quorum
 from memberflow.membership.policy import Policy
 from memberflow.membership.preflight import check_learners
-from memberflow.membership.verdicts import Done, Ready, Refuse, Wait, quorum
+from memberflow.membership.verdicts import Done, Ready, Refuse, Wait
 
 
 @pytest.mark.parametrize(("voters", "expected"), [(1, 1), (2, 2), (3, 2), (4, 3), (5, 3), (6, 4), (7, 4)])

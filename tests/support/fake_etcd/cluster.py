@@ -14,8 +14,7 @@ from typing import TypeVar
 
 from memberflow.membership.errors import MemberflowError
 from memberflow.membership.etcd_errors import EtcdError, Kind
-from memberflow.membership.model import Member
-from memberflow.membership.verdicts import quorum
+from memberflow.membership.model import Member, quorum
 
 READY = 0.9
 CLUSTER_ID = "feed"
