@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import ctypes
 import json
-import multiprocessing
+import multiprocessing.connection
 import os
 import shutil
 import signal
@@ -16,6 +16,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from multiprocessing.context import ForkServerProcess
 from pathlib import Path
+from threading import Lock
 from types import ModuleType
 from typing import Any
 
@@ -65,10 +66,14 @@ multiprocessing.set_forkserver_preload(["memberflow.__main__", *_modules(client)
 class _ForkedCommand(ForkServerProcess):
     """A forked CLI process that implements the required subset of `subprocess.Popen`."""
 
+    # `start` polls every child. If two threads read one child's exit code at once, the loser records 255.
+    _exit_code_lock = Lock()
+
     def __init__(self, env: dict[str, str], args: tuple[str, ...], out: Path, err: Path) -> None:
         super().__init__(daemon=True)
         self._invocation = (env, args, out, err)
-        self.start()
+        with self._exit_code_lock:
+            self.start()
 
     def run(self) -> None:
         env, args, out, err = self._invocation
@@ -85,13 +90,14 @@ class _ForkedCommand(ForkServerProcess):
             ctypes.pythonapi.Py_Exit(int(error.code or 0))
 
     def poll(self) -> int | None:
-        return self.exitcode
+        with self._exit_code_lock:
+            return self.exitcode
 
     def wait(self, timeout: float | None = None) -> int:
-        self.join(timeout)
-        if self.exitcode is None:
+        multiprocessing.connection.wait([self.sentinel], timeout)
+        if (code := self.poll()) is None:
             raise subprocess.TimeoutExpired("memberflow", timeout or 0)
-        return self.exitcode
+        return code
 
     def send_signal(self, number: int) -> None:
         os.kill(self.pid, number)
