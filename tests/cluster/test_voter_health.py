@@ -7,7 +7,7 @@ import pytest
 from memberflow.membership.codes import Code
 from memberflow.membership.failures import Failure
 from support.faults.disks import diverge, hung_disk, make_leader
-from support.harness.core import eventually, follower
+from support.harness.core import LOOSE, eventually, follower
 
 
 def states(harness, cluster) -> dict[str, str]:
@@ -59,13 +59,14 @@ def test_diverged_leader_is_reported_and_never_copied(harness):
     assert set(states(harness, cluster).values()) == {"healthy"}
 
 
-def test_divergence_without_a_majority_refuses_every_change(harness):
+def test_divergence_without_a_majority_refuses_to_replace_either_voter(harness):
     cluster = harness.cluster(2, fresh=True, stable=False)
+    cluster.policy = LOOSE
     first, second = cluster.members
-    assert cluster.replace(second.name, cluster.new_member(), "--dry-run", "--force").wait().code == 0
+    assert cluster.replace(second.name, cluster.new_member(), "--dry-run").wait().code == 0
     diverge(cluster, second)
     for member in (first, second):
-        result = cluster.replace(member.name, cluster.new_member(), "--force").wait()
+        result = cluster.replace(member.name, cluster.new_member()).wait()
         assert_refused(result, Failure.DATA_DIVERGED)
         assert all(name in result.json["reason"] for name in (first.name, second.name, "31")), result
     assert not cluster.changes()

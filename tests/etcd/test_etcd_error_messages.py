@@ -153,6 +153,12 @@ def start_with_config_file(deployment, text):
     return deployment.wait_for_log(4, text)
 
 
+def start_with_discovery(deployment, text):
+    deployment.etcd[4].flags = ("--discovery-srv=example.invalid",)
+    deployment.start(4, 0, 4)
+    return deployment.wait_for_log(4, text)
+
+
 def start_without_reachable_voter(deployment, text):
     """Provoke the error that also appears when the voters reject the peer certificate."""
     new = deployment.etcd[4]
@@ -184,6 +190,7 @@ REPRODUCERS = {
     "other configuration command line flags and environment variables will be ignored if provided": (
         start_with_config_file
     ),
+    "multiple discovery or bootstrap flags are set": start_with_discovery,
     "could not retrieve cluster information from the given URLs": start_without_reachable_voter,
     "has already been bootstrapped": start_a_voter_without_its_data,
     "is out of range [lastIndex(0)]": lambda deployment, text: start_a_voter_without_its_data(

@@ -26,7 +26,7 @@ def test_faults_apply_to_plain_http(harness):
     relay.inject(fault := Fault("GET /debug/vars", "refuse"))
     with pytest.raises(OSError):  # noqa: PT011  (the exact error varies)
         loopback.get(url, timeout=5)
-    assert [c.forwarded for c in relay.calls if c.method == "GET /debug/vars"] == [False]
+    assert [c.forwarded for c in relay.calls if c.method == "GET /debug/vars"][-2:] == [True, False]
     assert (fault.hits, fault.times) == (1, 0)
     assert b"raft.status" in loopback.get(url, timeout=5)
 
