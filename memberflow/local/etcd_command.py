@@ -99,7 +99,7 @@ class EtcdCommand:
         etcd reads a patched copy from an inherited file descriptor.
         """
         if overrides and self.config:
-            overrides = {"config-file": _patched_copy(self.config, overrides)}
+            overrides = {"config-file": _patched_copy(self.config, overrides, self.data_dir)}
         shadowed = set(map(_variable, overrides))
         argv = [*self.argv, *(f"--{setting}={value}" for setting, value in overrides.items())]
         return argv, {key: value for key, value in self.env.items() if key not in shadowed}
@@ -165,8 +165,10 @@ def _load_config(path: str) -> MappingNode:
     return config
 
 
-def _patched_copy(config: MappingNode, overrides: Mapping[str, str]) -> str:
-    """Write the configuration with these overrides to memory, and return the path at which etcd can read it."""
+def _patched_copy(config: MappingNode, overrides: Mapping[str, str], directory: Path) -> str:
+    """Write the configuration with these overrides to an unlinked file, and return the path at which etcd reads it."""
+    from tempfile import TemporaryFile
+
     import yaml
 
     kept = [(key, value) for key, value in config.value if str(key.value).lower() not in overrides]
@@ -174,7 +176,9 @@ def _patched_copy(config: MappingNode, overrides: Mapping[str, str]) -> str:
         (yaml.ScalarNode(_YAML_STRING, key), yaml.ScalarNode(_YAML_STRING, value, style='"'))
         for key, value in overrides.items()
     ]
-    descriptor = os.memfd_create("etcd-config", 0)  # without MFD_CLOEXEC
-    with open(descriptor, "w", encoding="utf-8", closefd=False) as file:
+    # Portable builds of Python, such as conda-forge's, lack `os.memfd_create`. A service may have no writable /tmp.
+    with TemporaryFile("w", encoding="utf-8", dir=directory) as file:
         yaml.serialize(yaml.MappingNode(config.tag, kept + added), file)
+        descriptor = os.dup(file.fileno())
+    os.set_inheritable(descriptor, True)
     return f"/proc/self/fd/{descriptor}"

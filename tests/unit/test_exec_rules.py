@@ -115,11 +115,12 @@ def test_overrides_win_wherever_the_setting_was_made(tmp_path):
     command = read_etcd_command(["etcd", "--name=a"], {"ETCD_NAME": "a", "TEMPORAL_API_KEY": "k", "X": "y"})
     assert command.with_overrides({"name": "b"}) == (["etcd", "--name=a", "--name=b"], {"X": "y"})
     file = tmp_path / "etcd.yaml"
-    file.write_text("Name: a\ninitial-cluster-token: 010\n")
+    file.write_text(f"Name: a\ninitial-cluster-token: 010\ndata-dir: {tmp_path}\n")
     command = read_etcd_command(["etcd", "--name=ignored"], {"ETCD_CONFIG_FILE": str(file)})
     assert command.name == "a"
     patched = read_etcd_command(*command.with_overrides({"name": "b"}))
-    assert patched.settings == {"name": "b", "initial-cluster-token": "010"}
+    assert patched.settings == {"name": "b", "initial-cluster-token": "010", "data-dir": str(tmp_path)}
+    assert list(tmp_path.iterdir()) == [file]
 
 
 def run_exec(directory, flags, *options):
