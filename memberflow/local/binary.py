@@ -17,6 +17,7 @@ import zipfile
 from collections.abc import Callable
 from http.client import HTTPException
 from pathlib import Path
+from urllib.error import HTTPError
 
 from memberflow.local.files import write_atomically
 from memberflow.membership.errors import MemberflowError
@@ -105,6 +106,8 @@ def _download(target: Path, pinned: dict[str, object], releases: str, report: Pr
         with urllib.request.urlopen(url, timeout=20) as response:
             archive = response.read()
     except (OSError, HTTPException) as error:
+        if isinstance(error, HTTPError):
+            error.close()  # it holds the response
         report(f"download failed: {error}")
         raise _SourceUnavailable(f"release archive: cannot download {url} ({error})") from error
     if (actual := hashlib.sha256(archive).hexdigest()) != digest:
