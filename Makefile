@@ -7,7 +7,7 @@ STUBS := memberflow/etcd/stubs/kv.proto memberflow/etcd/stubs/rpc.proto
 # If this were set, every process that the tests start would recompile all modules.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: demo test install test-all test-again test-deploy check format stubs histories screenshots reference bench chaos frozen versions scale dist sbom clean
+.PHONY: demo test install test-all test-python test-replay test-again test-deploy check format stubs histories screenshots reference bench chaos frozen versions scale dist sbom clean
 
 demo: $(UV)
 	@$(RUN) memberflow demo $(if $(KEEP),--keep)
@@ -34,6 +34,16 @@ test-all: N = 5
 test-all: $(UV)
 	@PYTHONPATH=tests $(RUN) python -m tools.versions --build
 	$(PYTEST) $(addprefix --ignore ,$(FIRST) tests/deploy)
+
+# Run the tests that depend most on the Python version: the unit tests, and those that use TLS. Set UV_PYTHON to choose
+# the version.
+TLS := $(addprefix tests/etcd/test_,auth.py certificate_chains.py connection_diagnostics.py peer_port.py)
+test-python: $(UV)
+	$(PYTEST) tests/unit $(TLS) tests/cluster/test_secure_cluster.py
+
+# Replay the recorded workflow histories, which shows that running changes survive an upgrade to this code.
+test-replay: $(UV)
+	$(RUN) pytest tests/temporal/test_workflows.py tests/temporal/test_payload_compatibility.py -k replays
 
 # Test the examples, packages, documentation and image. This takes about 30 minutes, because it installs tools from
 # PyPI and builds kubeadm and the production Temporal server. Releases depend on all of these tests, so a missing tool

@@ -15,7 +15,12 @@ jobs:
     timeout-minutes: 60
     steps:
       - run: git clone --quiet --depth 1 --branch "$GITHUB_REF_NAME" "$GITHUB_SERVER_URL/$GITHUB_REPOSITORY" .
-      - run: make check test
+      - name: Let the tests hang a member's disk with strace
+        run: |
+          sudo apt-get update -q
+          sudo apt-get install -yq --no-install-recommends strace
+          sudo sysctl kernel.yama.ptrace_scope=0
+      - run: make check test test-replay
       - name: Insert release URLs into the release notes and alerting rules
         run: |
           repo_url="$GITHUB_SERVER_URL/$GITHUB_REPOSITORY" tag="$GITHUB_REF_NAME"
