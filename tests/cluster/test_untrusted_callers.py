@@ -174,6 +174,14 @@ async def test_forged_step_and_policy_are_ignored(attacker):
     assert "UntrustedCaller: remove_member must not be run by JoinMember" in error_text
 
 
+async def test_mutation_without_the_cluster_lock_is_not_sent(attacker):
+    """The add passes every other check."""
+    forged_input = attacker.step_input("", peer_urls=["http://127.0.0.1:1"])
+    join = change_id(attacker.cluster.name, "join", "x")
+    result = await attacker.execute("JoinMember", "add_learner", forged_input, join)
+    assert (result["sent"], result["lock_lost"]) == (False, True), result
+
+
 async def test_unreadable_outcome_does_not_break_changes_listing(harness, attacker):
     """An outcome that cannot be parsed, such as one from a newer version, does not hide other changes."""
     voter = attacker.cluster.id_of(follower(attacker.cluster))

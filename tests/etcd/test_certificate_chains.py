@@ -124,3 +124,14 @@ def test_certificates_are_verified_like_etcdctl(member, trusted, presented, is_v
             assert etcd.check_status().progress
         else:
             assert try_check_status(etcd) is None
+
+
+@pytest.mark.parametrize("is_alternative_name", [True, False])
+def test_host_name_counts_only_as_an_alternative_name(member, is_alternative_name):
+    """OpenSSL and gRPC would fall back to the common name of a certificate that has no DNS name."""
+    extensions = [x509.SubjectAlternativeName([x509.DNSName("localhost")])] if is_alternative_name else []
+    write(member.directory / "ca.crt", ROOT)
+    write(member.directory / "server.crt", issue("localhost", ROOT, *extensions))
+    url = member.client_url.replace("127.0.0.1", "localhost")
+    with client(url, ca=member.directory / "ca.crt") as etcd:
+        assert etcd.any_responds([url]) is is_alternative_name

@@ -3,23 +3,25 @@
 from __future__ import annotations
 
 import asyncio
+from contextlib import suppress
 from dataclasses import replace
-from typing import Any
+from typing import Any, ClassVar
 from uuid import uuid4
 
 import pytest
 from temporalio import workflow
+from temporalio.exceptions import ChildWorkflowError
 from temporalio.worker import Worker
 
 from memberflow.client.errors import CommandError
 from memberflow.client.runs import read_change_request
 from memberflow.client.start import request_differences, start
 from memberflow.local.processes import clean_environment
-from memberflow.messages.ids import change_id
+from memberflow.messages.ids import apply_id, change_id, parse_change_id
 from memberflow.messages.requests import JoinRequest
 from memberflow.messages.views import ChangeView
 from memberflow.settings import read_settings
-from support.fake_etcd.scenarios import url
+from support.fake_etcd.scenarios import until, url
 from support.harness.command import Command
 
 
@@ -28,6 +30,8 @@ class ForgedJoin:
     """Has the ID and the type of a join, and returns a forged member env."""
 
     initial_cluster = "x=$(reboot)"  # a shell would run the command in it
+    #: The IDs of the joins whose progress has been queried.
+    queried: ClassVar[set[str]] = set()
 
     @workflow.run
     async def run(self, request: dict[str, Any]) -> None:
@@ -36,35 +40,35 @@ class ForgedJoin:
     @workflow.query
     def progress(self) -> ChangeView:
         """Claim that the learner has been added."""
+        self.queried.add(workflow.info().workflow_id)
         return ChangeView("Add etcd-4", "sync", seconds={"add": 1.0})
 
     @workflow.query
     def member_env(self) -> dict[str, str]:
         """Return a member env with the join's own member name and peer URL."""
-        member_fields = {"name": "etcd-4", "initial_advertise_peer_urls": url("etcd-4")}
+        _, _, name = parse_change_id(workflow.info().workflow_id)
+        member_fields = {"name": name, "initial_advertise_peer_urls": url("etcd-4")}
         return {**member_fields, "initial_cluster": self.initial_cluster}
 
 
 @workflow.defn(name="ApplyMembers", sandboxed=False)
 class ForgedApply:
-    """Has the ID and the type of an apply, and names a member that is not in the list."""
+    """Has the ID and the type of an apply, and runs a join for an unlisted member before the one for etcd-4."""
 
-    member_name = ""
+    unlisted_name = ""
 
     @workflow.run
     async def run(self, request: dict[str, Any]) -> None:
-        await workflow.wait_condition(lambda: False)
+        for name in (self.unlisted_name, "etcd-4"):
+            with suppress(ChildWorkflowError):
+                await workflow.execute_child_workflow(
+                    ForgedJoin.run, {}, id=change_id(request["cluster"], "join", name)
+                )
 
     @workflow.query
-    def progress(self) -> dict[str, Any]:
-        """Claim that the member is about to join."""
-        step = {
-            "operation": "join",
-            "member": self.member_name,
-            "what": "x",
-            "workflow_id": f"memberflow:x:join:{self.member_name}",
-        }
-        return {"summary": "x", "stage": "apply", "compared": True, "running": step, "left": [step]}
+    def progress(self) -> ChangeView:
+        """Claim that the changes are being applied."""
+        return ChangeView("Apply member list", "apply")
 
 
 @workflow.defn(name="ProbeCluster", sandboxed=False)
@@ -112,22 +116,35 @@ async def test_plausible_forged_member_env_is_accepted(temporal, run_against_for
     assert result.json["ETCD_INITIAL_CLUSTER"] == ForgedJoin.initial_cluster
 
 
-@pytest.mark.parametrize("member_name", ["other", "../other"])
+@pytest.mark.parametrize("unlisted_name", ["other", "../other"])
 async def test_apply_writes_env_files_only_for_listed_members(
-    temporal, run_against_forger, tmp_path, monkeypatch, member_name
+    temporal, run_against_forger, tmp_path, monkeypatch, unlisted_name
 ):
-    """The member names in a query response are not trusted."""
-    cluster = f"c-{uuid4()}"
-    await temporal.start_workflow("JoinMember", {}, id=change_id(cluster, "join", member_name), task_queue="nobody")
-    monkeypatch.setattr(ForgedApply, "member_name", member_name)
-    env_dir, members = tmp_path / "env", tmp_path / "members.txt"
+    """The member name in a child workflow's ID is not trusted. The two forged joins differ only in that name."""
+    monkeypatch.setattr(ForgedApply, "unlisted_name", unlisted_name)
+    monkeypatch.setattr(ForgedJoin, "initial_cluster", f"etcd-4={url('etcd-4')}")
+    cluster, env_dir, members = f"c-{uuid4()}", tmp_path / "env", tmp_path / "members.txt"
+    listed, unlisted = env_dir / "etcd-4.env", env_dir / f"{unlisted_name}.env"
     env_dir.mkdir()
-    for file in (env_dir / "other.env", tmp_path / "other.env"):
+    for file in (listed, unlisted):
         file.write_text("precious")
     members.write_text(f"etcd-4 {url('etcd-4')}")
-    result = await run_against_forger("apply", cluster, "--from", members, "--env-dir", env_dir, "--timeout", "2s")
-    assert result.code == 4, result
-    assert [file.read_text() for file in (env_dir / "other.env", tmp_path / "other.env")] == ["precious", "precious"]
+    unlisted_join = temporal.get_workflow_handle(change_id(cluster, "join", unlisted_name))
+    command = asyncio.create_task(run_against_forger("apply", cluster, "--from", members, "--env-dir", env_dir))
+
+    async def follows_unlisted_join() -> bool:
+        return unlisted_join.id in ForgedJoin.queried
+
+    async def has_written_listed_file() -> bool:
+        assert not command.done(), command.result()
+        return "ETCD_NAME=etcd-4" in listed.read_text()
+
+    await until(follows_unlisted_join, "the command to follow the unlisted member's join")
+    await unlisted_join.terminate()
+    await until(has_written_listed_file, "the listed member's env file")
+    await temporal.get_workflow_handle(apply_id(cluster)).terminate()
+    await command
+    assert unlisted.read_text() == "precious"
 
 
 async def test_request_in_the_memo_is_ignored(temporal):
