@@ -95,7 +95,9 @@ async def test_member_env_with_shell_command_is_rejected(run_against_forger, tmp
     A shell or systemd would execute it. No command writes or prints it in any format, and the error names the field.
     """
     cluster, file = f"c-{uuid4()}", tmp_path / "join.env"
-    join = await run_against_forger("join", cluster, "etcd-4", "--peer-url", url("etcd-4"), "--env-file", file)
+    join = await run_against_forger(
+        "join", cluster, "etcd-4", "--peer-url", url("etcd-4"), "--env-file", file, "--until", "added"
+    )
     env_results = [
         await run_against_forger("env", cluster, "etcd-4", *output_args)
         for output_args in ([], ["-o", "flags"], ["--json"])
