@@ -28,7 +28,7 @@ def cluster(etcd_binary, tmp_path):
     cache = tmp_path / "cache"
     cache.mkdir()
     cluster = SecureCluster(tmp_path, shutil.copy(etcd_binary, cache), days=300)
-    cluster.start_etcd(auth=False)
+    cluster.start(auth=False)
     cluster.members[2].kill()
     yield cluster
     cluster.stop()
