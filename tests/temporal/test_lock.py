@@ -11,6 +11,7 @@ from temporalio.api.common.v1 import WorkflowExecution
 from temporalio.api.workflowservice.v1 import DeleteWorkflowExecutionRequest, ResetWorkflowExecutionRequest
 from temporalio.client import WorkflowFailureError
 
+from memberflow.client.runs import find_run, holds_lock
 from memberflow.membership.codes import Code
 from memberflow.messages.ids import change_id
 from memberflow.messages.lock import MUTATION_DEADLINE
@@ -168,6 +169,13 @@ async def test_lock_without_a_parent_change_fails(make_scenario):
     lock = await scenario.client.start_workflow("ClusterLock", id=scenario.lock_id, task_queue=scenario.queue)
     with pytest.raises(WorkflowFailureError):
         await lock.result()
+
+
+async def test_lock_without_a_parent_change_is_not_held(temporal):
+    """Until it fails, it must not be mistaken for the lock of the change that asks."""
+    lock = await temporal.start_workflow("ClusterLock", id=f"lock-{uuid4()}", task_queue="without a worker")
+    assert not await holds_lock(temporal, await find_run(temporal, lock.id), str(uuid4()))
+    await lock.terminate()
 
 
 async def test_change_with_the_wrong_workflow_id_is_refused(temporal, fake_worker):
