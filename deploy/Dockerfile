@@ -13,6 +13,9 @@ COPY pyproject.toml uv.lock ./
 RUN /opt/uv/bin/uv sync --frozen --no-dev --no-install-project
 COPY . .
 RUN /opt/uv/bin/uv sync --frozen --no-dev
+# Set DEV_SERVER=yes to include the Temporal CLI, which `memberflow up` runs. A worker does not need it.
+ARG DEV_SERVER=no
+RUN if [ "$DEV_SERVER" != no ]; then temporal=$(.venv/bin/memberflow fetch) && install -D "$temporal" .venv/libexec/temporal; fi
 
 FROM ${BASE}
 # Create a named user, because the audit trail records who requested each change.

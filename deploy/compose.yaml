@@ -23,7 +23,7 @@ services:
   # The Temporal dev server has no authentication, so it runs in the worker's container and is reachable only from there.
   worker:
     image: memberflow
-    build: {context: .., dockerfile: deploy/Dockerfile}
+    build: {context: .., dockerfile: deploy/Dockerfile, args: {DEV_SERVER: "yes"}}
     command: [up]
     init: true
     restart: unless-stopped

@@ -21,8 +21,7 @@ rm -f "$out"/memberflow-* "$out"/SHA256SUMS
 "$uv" build --quiet --wheel --out-dir "$out" "$work/source"
 
 "$uv" export --quiet --frozen --no-dev --no-emit-project --output-file "$work/locked.txt" >/dev/null
-"$uv" export --quiet --frozen --no-dev --format cyclonedx1.5 --preview-features sbom-export \
-    --output-file "$out/memberflow-$version.cdx.json" >/dev/null
+"$uv" run --quiet --frozen python deploy/sbom.py >"$out/memberflow-$version.cdx.json"
 "$uv" pip install --quiet --target "$work/shiv" --require-hashes --requirements deploy/shiv.txt
 for arch in ${ARCH:-$(uname -m)}; do
     site="$work/$arch"

@@ -9,8 +9,8 @@ from contextlib import closing
 import pytest
 from docker import DockerClient
 
-from memberflow.local.binary import find_etcd
-from memberflow.settings import cache_dir, quiet_runtime
+from memberflow.local.programs import ETCD, find_program
+from memberflow.settings import quiet_runtime
 from support.harness.containers import Containers
 from support.harness.core import Harness, eventually
 from support.harness.dev_server import DevServer
@@ -42,7 +42,7 @@ def pytest_collection_modifyitems(items):
 @pytest.fixture(scope="session")
 def etcd_binary():
     """Return the path of the etcd binary that the tests use."""
-    return find_etcd(cache_dir(), print)
+    return find_program(ETCD, print)
 
 
 @pytest.fixture(scope="session")

@@ -20,7 +20,7 @@ jobs:
           sudo apt-get update -q
           sudo apt-get install -yq --no-install-recommends strace
           sudo sysctl kernel.yama.ptrace_scope=0
-      - run: make check test test-replay
+      - run: make verify-pins check test test-replay
       - name: Insert release URLs into the release notes and alerting rules
         run: |
           repo_url="$GITHUB_SERVER_URL/$GITHUB_REPOSITORY" tag="$GITHUB_REF_NAME"

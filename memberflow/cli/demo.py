@@ -30,10 +30,14 @@ def demo(
     json: Json = False,
 ) -> None:
     """Demonstrate a join that survives a lost response, on a local cluster."""
-    run(_demo(keep), json=json, output=output)
+    from memberflow.local.programs import ETCD, TEMPORAL, find_program
+
+    # Fetch both before anything starts, and outside the event loop, where Ctrl-C would wait for a download to finish.
+    find_program(TEMPORAL, print_stderr)
+    run(_demo(find_program(ETCD, print_stderr), keep=keep), json=json, output=output)
 
 
-async def _demo(keep: bool) -> int:  # noqa: FBT001  (a command-line option)
+async def _demo(etcd: Path, *, keep: bool) -> int:
     """Run the demo, and return DONE if the learner was promoted exactly once."""
     import asyncio
     import tempfile
@@ -42,18 +46,15 @@ async def _demo(keep: bool) -> int:  # noqa: FBT001  (a command-line option)
 
     from memberflow.cli.session import connect_with_worker
     from memberflow.client.errors import DONE, FAILED, CommandError
-    from memberflow.local.binary import find_etcd
     from memberflow.local.demo import start_demo
     from memberflow.local.processes import ignore_interrupts
     from memberflow.membership.errors import MemberflowError
-    from memberflow.settings import cache_dir
 
     with ExitStack() as cleanup:
         cleanup.callback(print_stderr, "Stopped all demo processes.")
         directory = Path(cleanup.enter_context(tempfile.TemporaryDirectory(prefix="memberflow-demo-")))
         try:
-            binary = await asyncio.to_thread(find_etcd, cache_dir(), print_stderr)
-            environment = await start_demo(binary, directory, cleanup, print_stderr)
+            environment = await start_demo(etcd, directory, cleanup, print_stderr)
             environment.background.export_address()
             client, settings = await connect_with_worker()
             await environment.wait_until_reconfigurable()

@@ -47,7 +47,7 @@ class LocalTemporal:
         else:
             if not file.exists():
                 return  # connecting reports the missing configuration
-            server, self.just_started = start(state_dir(), file), True
+            server, self.just_started = start(state_dir(), file, print_stderr), True
             print_stderr("Starting a local Temporal dev server and a worker. They stop when idle.")
             if not server.info["isolated"]:
                 print_stderr(NOT_ISOLATED_WARNING)

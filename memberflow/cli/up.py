@@ -62,7 +62,7 @@ def up(
     file = (clusters or clusters_file()).absolute()
     if not file.exists():
         raise CommandError(USAGE, f"clusters file {file} not found", "create it: `memberflow setup CLUSTER`")
-    local_temporal.background = start(state_dir(), file, port, ui_port)
+    local_temporal.background = start(state_dir(), file, print_stderr, port, ui_port)
     info = local_temporal.background.info
     actual = info | {"clusters_file": realpath(info["clusters_file"])}
     requested = {"clusters_file": realpath(file), "port": port, "ui_port": ui_port}

@@ -13,6 +13,7 @@ import os
 import signal
 import socket
 import subprocess
+from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 from tempfile import TemporaryFile
@@ -90,6 +91,7 @@ def find(directory: Path) -> SupervisorConnection | None:
 def start(
     directory: Path,
     clusters_file: Path,
+    report: Callable[[str], None],
     port: int | None = None,
     ui_port: int | None = None,
     idle: float = IDLE_TIMEOUT,
@@ -98,12 +100,16 @@ def start(
     Connect to the supervisor for this state directory, starting one if necessary.
 
     If `port` is given, Temporal also listens there, for every user of the machine. If `ui_port` is None, any free port
-    may be used. `idle` is the idle timeout in seconds. Raises CommandError if the supervisor cannot start.
+    may be used. `idle` is the idle timeout in seconds. `report` receives progress messages if the Temporal CLI has to
+    be fetched. Raises CommandError if that fails, or if the supervisor cannot start.
     """
+    from memberflow.local.programs import find_program
+    from memberflow.local.temporal_server import required_temporal
+
     check_state_directory(directory)
     options = {"clusters_file": str(clusters_file.absolute()), "port": port, "ui_port": ui_port, "idle": idle}
     while (supervisor := find(directory)) is None:
-        launch(directory, options)
+        launch(directory, options | {"temporal_cli": str(find_program(required_temporal(directory), report))})
     return supervisor
 
 

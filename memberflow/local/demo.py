@@ -96,6 +96,6 @@ async def start_demo(binary: Path, directory: Path, cleanup: ExitStack, report: 
     report("Starting a local Temporal dev server and a memberflow worker")
     clusters = directory / "clusters.toml"
     clusters.write_text(f"[clusters.{CLUSTER}]\nendpoints = {json.dumps(proxies.urls[:-1])}\n")
-    background = start(directory, clusters)
+    background = start(directory, clusters, report)
     cleanup.callback(background.kill)
     return Demo(members, proxies, background, await serving)

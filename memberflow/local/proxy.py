@@ -23,6 +23,7 @@ from secrets import randbelow
 from typing import Any
 from urllib.parse import quote, urlsplit
 
+from memberflow.client.errors import FAILED, CommandError
 from memberflow.local.processes import clean_environment, exit_with_parent, free_port
 from memberflow.local.temporal_server import (
     FAIRNESS,
@@ -31,7 +32,6 @@ from memberflow.local.temporal_server import (
     prepare_database,
     server_command,
     server_environment,
-    temporal_cli,
 )
 
 # Retain closed workflows for 90 days instead of the default of one day.
@@ -57,10 +57,14 @@ async def serve(options: dict[str, Any]) -> int:
         # Without a network namespace, the UI can be reached directly, bypassing the secret host name. A malicious web
         # page would at least have to guess this address.
         ui_ip = f"127.{randbelow(256)}.{randbelow(256)}.{randbelow(254) + 1}"
-    marker = prepare_database(directory)
-    command = server_command(
-        port, ui_port, *database_args(directory), *FAIRNESS, *_DISABLE_HTTP_API, _DISABLE_NEWS, "--ui-ip", ui_ip
-    )
+    cli = options["temporal_cli"]
+    try:
+        marker = prepare_database(directory, cli)  # the executable may have been replaced since it was selected
+    except CommandError as error:
+        _log(f"Error: {error.message}\nNext: {error.hint}".encode())
+        return FAILED
+    flags = (*database_args(directory), *FAIRNESS, *_DISABLE_HTTP_API, *_disable_news(cli, directory))
+    command = server_command(cli, port, ui_port, *flags, "--ui-ip", ui_ip)
     server = await asyncio.create_subprocess_exec(
         *command, env=server_environment(directory), stdout=subprocess.PIPE, stderr=subprocess.PIPE
     )
@@ -70,7 +74,7 @@ async def serve(options: dict[str, Any]) -> int:
     log_task = asyncio.create_task(_log_stream(server.stderr))
     if await server.stdout.readline():  # the server prints its first line once it is ready
         if marker.exists():
-            command = [temporal_cli(), *_SET_RETENTION, "--address", f"127.0.0.1:{port}"]
+            command = [cli, *_SET_RETENTION, "--address", f"127.0.0.1:{port}"]
             result = await asyncio.to_thread(subprocess.run, command, env=clean_environment(), stderr=subprocess.PIPE)
             _log(result.stderr)
             result.check_returncode()
@@ -86,6 +90,13 @@ async def serve(options: dict[str, Any]) -> int:
         await server.stdout.read()
     await log_task
     return await server.wait()
+
+
+def _disable_news(cli: str, directory: Path) -> list[str]:
+    """Return the flag that disables the UI's news feed. Versions that lack the flag have no news feed."""
+    command = [cli, "server", "start-dev", "--help"]
+    usage = subprocess.run(command, env=server_environment(directory), capture_output=True, check=False).stdout
+    return [_DISABLE_NEWS] if _DISABLE_NEWS.encode() in usage else []
 
 
 async def _log_stream(stream: StreamReader) -> None:

@@ -24,7 +24,7 @@ from typing import Any
 from memberflow.client.errors import DONE, FAILED, UNAVAILABLE, USAGE, CommandError
 from memberflow.local.background import READY, RETRY_HINT, find
 from memberflow.local.processes import clean_environment, start_python
-from memberflow.local.temporal_server import LOG_PREFIX, SQLITE_CORRUPTION_CODES, quarantine_database, temporal_cli
+from memberflow.local.temporal_server import LOG_PREFIX, SQLITE_CORRUPTION_CODES, quarantine_database
 from memberflow.settings import task_queue
 
 # Exit codes after which a restart would not help. A process that was killed is restarted, and so is a worker that lost
@@ -184,8 +184,8 @@ class Supervisor:
         """Return whether a change is open or has closed recently. Also return True if Temporal does not respond."""
         cutoff = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(time.time() - self.idle_timeout))
         query = f"WorkflowType != 'ClusterLock' AND (CloseTime IS NULL OR CloseTime > '{cutoff}')"
-        command = [temporal_cli(), "workflow", "count", "--query", query, "--address", self.info["address"]]
-        with suppress(subprocess.TimeoutExpired):
+        command = [self.info["temporal_cli"], "workflow", "count", "--query", query, "--address", self.info["address"]]
+        with suppress(OSError, subprocess.TimeoutExpired):  # the cache may have been cleared
             result = subprocess.run(command, env=clean_environment(), capture_output=True, timeout=30, check=False)
             return result.stdout.strip() != b"Total: 0"
         return True

@@ -9,6 +9,7 @@ from pathlib import Path
 
 from memberflow.local.background import find
 from memberflow.local.processes import clean_environment
+from support.harness.dev_server import temporal_cli
 
 
 class Machine:
@@ -19,7 +20,7 @@ class Machine:
         self.state = Path(tempfile.mkdtemp(prefix="memberflow-"))  # socket paths have a length limit
         self.directory = self.state / "memberflow"
         overrides = {"XDG_STATE_HOME": str(self.state), "MEMBERFLOW_CLUSTERS": str(harness.clusters_file)}
-        self.env = {**clean_environment(), **overrides}
+        self.env = {**clean_environment(), **overrides, "MEMBERFLOW_TEMPORAL_CLI": temporal_cli()}
 
     def write_clusters_file(self, table='endpoints = ["http://127.0.0.1:1"]'):
         """Write a clusters file for this machine. By default, its cluster is unreachable."""

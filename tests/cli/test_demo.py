@@ -138,9 +138,8 @@ def test_demo_promotes_once_despite_lost_response(demo):
 def test_demo_runs_from_directory_outside_default_sys_path(etcd_binary, tmp_path):
     """As in the self-contained executable, only the first process is told where the packages are."""
     installed = Path(sysconfig.get_path("purelib"))
-    site_packages = tmp_path / installed.relative_to(sys.prefix)  # the Temporal CLI is looked up in the adjacent `bin`
-    site_packages.mkdir(parents=True)
-    (tmp_path / "bin").symlink_to(Path(sys.prefix) / "bin")
+    site_packages = tmp_path / "site-packages"
+    site_packages.mkdir()
     packages = [ROOT / name for name in ("activities", "memberflow", "workflows", "worker.py")]
     for entry in (*packages, *installed.iterdir()):
         (site_packages / entry.name).symlink_to(entry)

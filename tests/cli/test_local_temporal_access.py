@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import http.client
 import os
+import re
 import shutil
 import signal
 import subprocess
@@ -13,8 +14,8 @@ import pytest
 from machine import Machine
 
 from memberflow.local.processes import free_port
-from memberflow.local.temporal_server import temporal_cli
 from support.harness.command import eventually
+from support.harness.dev_server import temporal_cli
 
 OTHER_UID = 54321
 START_WORKFLOW_BODY = '{"workflowType": {"name": "RemoveMember"}, "taskQueue": {"name": "memberflow"}}'
@@ -121,7 +122,10 @@ def test_other_user_cannot_reach_dev_server(machine):
     machine.state.chmod(0o755)
     as_other_user = [shutil.which("setpriv"), f"--reuid={OTHER_UID}", f"--regid={OTHER_UID}", "--clear-groups", program]
     refused = count_workflows(machine, *as_other_user)
-    assert (refused.returncode, "failed connecting" in refused.stderr) == (1, True), refused
+    # The wording depends on the version of the Temporal CLI.
+    assert (refused.returncode, bool(re.search("failed connecting|permission denied", refused.stderr))) == (1, True), (
+        refused
+    )
     assert count_workflows(machine, program).returncode == 0
     secret = machine.supervisor_info()["ui"].removeprefix("http://").partition(".")[0]
     process_list = subprocess.run(["ps", "axww", "-o", "args="], capture_output=True, text=True, check=True).stdout

@@ -9,9 +9,9 @@ from pathlib import Path
 
 import pytest
 
-from memberflow.local.temporal_server import temporal_cli
+from memberflow.local.programs import TEMPORAL, check_version
 from memberflow.settings import quiet_runtime
-from support.harness.dev_server import DevServer
+from support.harness.dev_server import DevServer, temporal_cli
 
 UID = 54321
 
@@ -31,9 +31,10 @@ async def test_dev_server_runs_under_unknown_uid(directory, monkeypatch):
     command = directory / "as-another-user"
     command.write_text(f'#!/bin/sh\nexec setpriv --reuid {UID} --clear-groups -- {binary} "$@"\n')
     command.chmod(0o755)
-    monkeypatch.setattr("memberflow.local.temporal_server.temporal_cli", lambda: str(command))
+    monkeypatch.setattr("support.harness.dev_server.temporal_cli", lambda: str(command))
     for name in ("USER", "HOME"):
         monkeypatch.delenv(name, raising=False)
+    assert check_version(TEMPORAL, command) >= TEMPORAL.min_version
     server = DevServer(directory)
     try:
         client = await server.start(quiet_runtime())

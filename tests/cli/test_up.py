@@ -18,7 +18,9 @@ from machine import Machine
 
 from memberflow.local.background import launch, start
 from memberflow.local.processes import free_port
+from memberflow.local.programs import TEMPORAL, check_version
 from support.harness.core import eventually
+from support.harness.dev_server import temporal_cli
 
 
 @pytest.fixture
@@ -108,7 +110,7 @@ def test_dev_server_stops_when_idle(harness, machine):
     """An open change keeps it running. The idle timeout is 2 s here, instead of 15 minutes."""
     cluster = harness.cluster()
     new = cluster.new_member()
-    background = start(machine.directory, harness.clusters_file, idle=2.0)
+    background = start(machine.directory, harness.clusters_file, print, idle=2.0)
     join = ("join", cluster.name, new.name, "--peer-url", new.peer_url, "--until", "added")
     assert machine.run(*join).code == 0
     background.connection.close()
@@ -211,6 +213,27 @@ def test_corrupt_database_is_quarantined(machine, database):
     assert (machine.directory / "damaged" / "temporal.db").read_bytes() == damaged
     again = machine.run("changes", "prod", "--json")
     assert (again.code, again.json["changes"]) == (0, []), again
+
+
+@pytest.mark.filterwarnings("ignore:subprocess .* is still running")  # the supervisor exits on its own
+def test_database_of_newer_server_is_left_intact(machine, database):
+    """An older server is refused before it opens the file, even if it would report the file as corrupt."""
+    major, minor, _ = check_version(TEMPORAL, Path(temporal_cli()))
+    version_file = machine.directory / "temporal.db-version"
+    assert version_file.read_text() == f"{major}.{minor}\n"
+    version_file.write_text(f"{major}.{minor + 1}\n")
+    database.write_bytes(database.read_bytes()[:100_000])
+    before = {file: file.read_bytes() for file in machine.directory.glob("temporal.db*")}
+
+    result = machine.run("changes", "prod")
+    assert (result.code, f"which is older than {major}.{minor + 1}" in result.stderr) == (2, True), result
+
+    # The supervisor checks again, because the executable can be replaced after a command has selected it.
+    options = {"clusters_file": machine.env["MEMBERFLOW_CLUSTERS"], "port": None, "ui_port": None, "idle": 60}
+    launch(machine.directory, options | {"temporal_cli": temporal_cli()})
+    eventually(lambda: not machine.is_locked(), "the supervisor to exit")
+    assert f"server {major}.{minor + 1} wrote {database}" in (machine.directory / "up.log").read_text()
+    assert {file: file.read_bytes() for file in machine.directory.glob("temporal.db*")} == before
 
 
 def test_locked_database_is_left_intact(machine, database):

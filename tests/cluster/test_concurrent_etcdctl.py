@@ -65,7 +65,7 @@ def etcdctl():
 
 
 def test_etcdctl_version_matches_server():
-    """The version is pinned in memberflow/local/etcd/version.json."""
+    """The version is pinned in memberflow/local/programs.py."""
     assert f"require go.etcd.io/etcd/etcdctl/v3 v{pinned_version()}" in (GO_MODULES / "etcdctl" / "go.mod").read_text()
 
 

@@ -104,11 +104,23 @@ def base_image(docker, bare_debian, tmp_path_factory):
 
 
 @pytest.fixture(scope="session")
-def built_image(docker, base_image):
-    """Build deploy/Dockerfile with the documented command, and yield its name."""
-    name = f"memberflow-test-{uuid4().hex[:8]}"
-    _, *args = BUILD_COMMAND.replace("memberflow:0.1.0", name).split()
-    built = docker(*args[:1], "--network=host", f"--build-arg=BASE={base_image}", *args[1:])
-    assert built.code == 0, built
-    yield name
-    docker("image", "rm", "--force", name)
+def build_image(docker):
+    """Yield a function that builds deploy/Dockerfile with the documented command, and returns the image's name."""
+    names = []
+
+    def build(**build_args):
+        names.append(f"memberflow-test-{uuid4().hex[:8]}")
+        _, subcommand, *args = BUILD_COMMAND.replace("memberflow:0.1.0", names[-1]).split()
+        options = [f"--build-arg={key}={value}" for key, value in build_args.items()]
+        built = docker(subcommand, "--network=host", *options, *args)
+        assert built.code == 0, built
+        return names[-1]
+
+    yield build
+    docker("image", "rm", "--force", *names)
+
+
+@pytest.fixture(scope="session")
+def built_image(build_image, base_image):
+    """Return the name of the image that deploy/Dockerfile builds by default."""
+    return build_image(BASE=base_image)

@@ -20,6 +20,7 @@ from provisioning import ROOT, run
 from memberflow.local.processes import ChildProcess, clean_environment
 from memberflow.settings import cache_dir
 from support.harness.command import eventually
+from support.harness.dev_server import temporal_cli
 from support.harness.etcd_tools import skip_unavailable
 
 SECTION = (ROOT / "docs" / "deploy.md").read_text().partition("\n## Temporal on PostgreSQL\n")[2].partition("\n## ")[0]
@@ -95,6 +96,7 @@ class ProductionTemporal:
         self.start_postgresql()
         self._as_postgres(ROLE)
         (self._folder / "bin").mkdir()
+        (self._folder / "bin" / "temporal").symlink_to(temporal_cli())
         curl = self._folder / "bin" / "curl"
         curl.write_text(f"#!/bin/sh\nexec cat {release()}\n")
         curl.chmod(0o755)

@@ -23,9 +23,9 @@ from provisioning import ROOT, run
 
 from memberflow.etcd.connection import etcd3
 from memberflow.etcd.stubs import rpc_pb2
-from memberflow.local.temporal_server import database_args, server_command
+from memberflow.local.temporal_server import database_args
 from support.harness.command import CommandResult, eventually
-from support.harness.containers import checkout_container_settings
+from support.harness.containers import temporal_container_settings
 
 PAGE = (ROOT / "docs" / "kubernetes.md").read_text()
 MANIFESTS = (ROOT / "deploy" / "kubernetes.yaml", ROOT / "deploy" / "statefulset" / "etcd.yaml")
@@ -79,8 +79,7 @@ class StatefulSet:
                 Path(copy).chmod(0o440)
         self.clusters_file = self._volume("memberflow") / "clusters.toml"
         self.clusters_file.write_text(block_with("[clusters.prod]"))
-        command = server_command(7233, 8233, "--ip=0.0.0.0", *database_args(Path("/tmp")))
-        settings = checkout_container_settings(self._images["memberflow:0.1.0"], *command)
+        settings = temporal_container_settings(self._images["memberflow:0.1.0"], *database_args(Path("/tmp")))
         self.temporal, _ = self._run(settings | {"entrypoint": [""]}, ["temporal"])
         self.worker, _ = self._run(self._container_settings(WORKERS["template"]["spec"], "worker"), [])
         eventually(lambda: b"worker started" in self.worker.logs(), "the worker")

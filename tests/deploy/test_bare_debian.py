@@ -9,6 +9,8 @@ import pytest
 from bare_debian import PROXY, SUITES, copy_repository
 from provisioning import README, release_notes, serve_directory
 
+from memberflow.local.programs import ETCD, TEMPORAL
+from support.harness.dev_server import temporal_cli
 from support.harness.secure_cluster import SecureCluster
 
 TIMEOUT = 10 * 60
@@ -24,14 +26,16 @@ REQUIRED_PACKAGES = {
 
 @pytest.fixture
 def cluster(etcd_binary, tmp_path):
-    """Yield a TLS cluster of three voters, one of which is dead."""
+    """Yield a TLS cluster of three voters, one of which is dead. The cache is seeded with etcd and Temporal."""
     cache = tmp_path / "cache"
     cache.mkdir()
-    cluster = SecureCluster(tmp_path, shutil.copy(etcd_binary, cache), days=300)
+    shutil.copy(temporal_cli(), cache / TEMPORAL.release.cache_name("temporal"))
+    cluster = SecureCluster(tmp_path, shutil.copy(etcd_binary, cache / ETCD.release.cache_name("etcd")), days=300)
     cluster.start(auth=False)
     cluster.members[2].kill()
     yield cluster
     cluster.stop()
+    shutil.rmtree(cache, ignore_errors=True)  # several hundred megabytes
 
 
 def documented_commands(page):
@@ -45,7 +49,8 @@ def install_commands(method, release_url):
     if method == "clone":
         lines = [line for line in documented_commands(README) if line.startswith("make ")]
         assert [line.split()[1] for line in lines] == ["demo", "test", "install"]
-        return [lines[0], lines[2]]  # skip `make test`, which this test suite already covers
+        # Skip `make test`, which this test suite already covers. The installation must not depend on the cache.
+        return [lines[0], lines[2], "export MEMBERFLOW_CACHE=/nonexistent"]
     curl, chmod, uv_install = documented_commands(release_notes(release_url))
     if method == "file":
         return [curl, chmod, "memberflow demo"]

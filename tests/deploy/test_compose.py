@@ -18,6 +18,7 @@ from provisioning import ROOT, run
 
 from memberflow.local.processes import ChildProcess, clean_environment
 from support.harness.command import eventually
+from support.harness.dev_server import temporal_cli
 from support.harness.etcd_tools import skip_unavailable
 
 DEPLOY = ROOT / "deploy"
@@ -63,6 +64,7 @@ class Services:
             **clean_environment(),
             "PATH": path,
             "MEMBERFLOW_CLUSTERS": str(DEPLOY / "clusters.toml"),
+            "MEMBERFLOW_TEMPORAL_CLI": temporal_cli(),
             **service_env,
         }
 

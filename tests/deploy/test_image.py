@@ -5,6 +5,11 @@ from __future__ import annotations
 import re
 
 import pytest
+import yaml
+from provisioning import ROOT
+
+from memberflow.local.programs import TEMPORAL
+from support.harness.dev_server import temporal_cli
 
 pytestmark = pytest.mark.timeout(20 * 60)  # the first test builds the image
 
@@ -14,9 +19,28 @@ def memberflow_image(built_image):
     return built_image
 
 
-def test_demo_runs_in_container(docker, memberflow_image, etcd_binary):
-    """The host's etcd binary is mounted, so that the demo does not download one."""
-    result = docker("run", "--rm", f"--volume={etcd_binary}:/usr/local/bin/etcd:ro", memberflow_image, "demo")
+@pytest.fixture
+def seeded_base(docker, base_image):
+    """Yield a base image with the Temporal CLI in root's cache, which only the build can read."""
+    name, cached = f"{base_image}-seeded", f"/root/.cache/memberflow/{TEMPORAL.release.cache_name('temporal')}"
+    mount = f"--volume={temporal_cli()}:/temporal:ro"
+    assert docker("run", f"--name={name}", mount, base_image, "install", "-D", "/temporal", cached).code == 0
+    assert docker("commit", name, name).code == 0
+    docker("rm", name)
+    yield name
+    docker("image", "rm", "--force", name)
+
+
+def test_image_does_not_contain_temporal(docker, memberflow_image):
+    result = docker("run", "--rm", "--network=none", memberflow_image, "fetch")
+    assert (result.code, "cannot find Temporal CLI" in result.stderr) == (3, True), result
+
+
+def test_demo_runs_in_compose_image(docker, build_image, seeded_base, etcd_binary):
+    """That image includes the dev server. The host's etcd binary is mounted, so the demo needs no network."""
+    compose = yaml.safe_load((ROOT / "deploy" / "compose.yaml").read_text())
+    image = build_image(BASE=seeded_base, **compose["services"]["worker"]["build"]["args"])
+    result = docker("run", "--rm", "--network=none", f"--volume={etcd_binary}:/usr/local/bin/etcd:ro", image, "demo")
     assert result.code == 0, result
     assert re.search(r"Added etcd-4 to \S+ as a voter", result.stderr), result
 

@@ -16,6 +16,8 @@ import pytest
 import yaml
 from provisioning import ROOT, documented_command, run, uv
 
+from memberflow.local.programs import PROGRAMS
+
 TIMEOUT = 10 * 60
 SYSTEM_PATH = "/usr/local/bin:/usr/bin:/bin"
 PYTHON_VERSIONS = {"311", "312", "313", "314"}
@@ -62,12 +64,14 @@ def test_sbom_lists_every_package_in_executable(dist):
     assert sbom["bomFormat"] == "CycloneDX"
     components = {(entry["name"], entry["version"]) for entry in sbom["components"]}
     with zipfile.ZipFile(only_match(dist, "*.pyz")) as file:
-        metadata = [file.read(n).decode() for n in file.namelist() if n.endswith(".dist-info/METADATA")]
+        names = file.namelist()
+        metadata = [file.read(n).decode() for n in names if n.endswith(".dist-info/METADATA")]
     bundled = {
         (metadata_field(text, "Name").lower().replace("_", "-"), metadata_field(text, "Version")) for text in metadata
     }
     assert {name for name, _ in bundled} >= {"memberflow", "temporalio", "pydantic-core"}
     assert {entry for entry in bundled if entry[0] != "memberflow"} <= components
+    assert not [name for name in names if Path(name).name in PROGRAMS and not name.endswith("/")]
 
 
 def test_make_sbom_lists_dependencies_with_hashes():
@@ -76,6 +80,9 @@ def test_make_sbom_lists_dependencies_with_hashes():
     assert result.code == 0, result
     components = json.loads((ROOT / "sbom.cdx.json").read_text())["components"]
     assert {"temporalio", "grpcio"} <= {component["name"] for component in components}
+    programs = {component["name"]: component for component in components if component["type"] == "application"}
+    assert programs.keys() == PROGRAMS.keys()
+    assert "temporalio-cli" in programs["temporal"]["description"]
     for component in components:
         files = [file for file in component["externalReferences"] if file["type"] == "distribution"]
         assert files, component["name"]

@@ -12,6 +12,7 @@ from bare_debian import copy_repository
 from provisioning import ROOT, documented_command
 
 from memberflow.local.processes import free_port
+from support.harness.dev_server import temporal_cli
 from support.harness.secure_cluster import SecureCluster
 
 TIMEOUT = 10 * 60
@@ -52,7 +53,9 @@ def test_documented_systemd_service_works_after_setup(bare_debian, clusters, ser
     shutil.rmtree(home)
     copy_repository(home)
     (home / "temporal.toml").write_text(f'[profile.default]\naddress = "{server.address}"\n')
+    shutil.copy(temporal_cli(), bare_debian.directory / "usr/local/bin/temporal")  # as on a machine without internet
     script = f"""
+        trap 'rm /usr/local/bin/temporal' EXIT
         (cd {dist} && {documented_command("install -D")})
         memberflow setup prod
         memberflow down

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from memberflow.local.temporal_server import temporal_cli
+from support.harness.dev_server import temporal_cli
 
 ROOT = Path(__file__).parents[2]
 PAGES = [ROOT / "README.md", *sorted((ROOT / "docs").glob("*.md"))]

@@ -29,11 +29,11 @@ from memberflow.client.connect import workflow_pollers
 from memberflow.client.start import start
 from memberflow.etcd.connection import etcd3
 from memberflow.etcd.stubs import rpc_pb2
-from memberflow.local.binary import find_etcd
 from memberflow.local.etcd_cluster import LocalMember
+from memberflow.local.programs import ETCD, find_program
 from memberflow.messages.queues import TASK_QUEUE
 from memberflow.messages.requests import JoinRequest
-from memberflow.settings import Settings, cache_dir, quiet_runtime
+from memberflow.settings import Settings, quiet_runtime
 from support.fake_etcd.scenarios import wait_for_member_env
 from support.harness.core import Cluster, Harness
 from support.harness.dev_server import DevServer
@@ -285,7 +285,7 @@ def format_request_table(results: dict[Case, list[Measurement]]) -> list[str]:
 async def main() -> None:
     server = DevServer(Path(tempfile.mkdtemp(prefix="memberflow-bench-")))
     await server.start(quiet_runtime())
-    harness = Harness(server.directory, find_etcd(cache_dir(), print_stderr), server)
+    harness = Harness(server.directory, find_program(ETCD, print_stderr), server)
     try:
         cases = [case for case in CASES if any(substring in case.name for substring in ROW_FILTERS)]
         results = {case: [await measure(harness, case) for _ in range(RUNS)] for case in cases}

@@ -9,8 +9,8 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from memberflow.local.binary import find_etcd
-from memberflow.settings import cache_dir, quiet_runtime
+from memberflow.local.programs import ETCD, find_program
+from memberflow.settings import quiet_runtime
 from support.harness.core import Harness, eventually
 from support.harness.dev_server import DevServer
 
@@ -29,7 +29,7 @@ def standalone_harness(
     server = DevServer(directory, persistent=True, extra_args=enable_pause)
     loop = asyncio.new_event_loop()
     loop.run_until_complete(_start(server))
-    harness = Harness(server.directory, find_etcd(cache_dir(), lambda text: print(text, file=sys.stderr)), server)
+    harness = Harness(server.directory, find_program(ETCD, lambda text: print(text, file=sys.stderr)), server)
     harness.abort_timeout = abort_timeout
     harness.write_clusters_file()
     harness.worker = worker = harness.start_extra_worker(env)

@@ -14,7 +14,7 @@ import yaml
 ROOT = Path(__file__).parents[2]
 DEPLOY = ROOT / "deploy"
 LOCK = tomllib.loads((ROOT / "uv.lock").read_text())
-TOOLS = (DEPLOY / "uv.txt", DEPLOY / "shiv.txt", ROOT / "memberflow" / "local" / "etcd" / "go.txt")
+TOOLS = (DEPLOY / "uv.txt", DEPLOY / "shiv.txt")
 COMPOSE = yaml.safe_load((DEPLOY / "compose.yaml").read_text())
 KUBERNETES = {entry["kind"]: entry for entry in yaml.safe_load_all((DEPLOY / "kubernetes.yaml").read_text())}
 DEPLOYMENT = KUBERNETES["Deployment"]

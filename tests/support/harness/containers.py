@@ -16,6 +16,7 @@ from docker.models.containers import Container
 
 from memberflow.local.temporal_server import server_command
 from support.harness.command import CommandResult, eventually
+from support.harness.dev_server import temporal_cli
 from support.harness.etcd_tools import skip_unavailable
 
 ROOT = Path(__file__).parents[3]
@@ -49,6 +50,13 @@ def checkout_container_settings(image: str, *command: str) -> dict[str, Any]:
     }
 
 
+def temporal_container_settings(image: str, *extra_args: str) -> dict[str, Any]:
+    """Return the settings for a container that runs the host's Temporal dev server on port 7233."""
+    settings = checkout_container_settings(image, *server_command("/temporal", 7233, 8233, "--ip=0.0.0.0", *extra_args))
+    settings["volumes"].append(f"{temporal_cli()}:/temporal:ro")
+    return settings
+
+
 class Containers:
     """
     The cluster `prod` (`etcd-1` to `etcd-3`), Temporal and a worker.
@@ -74,7 +82,7 @@ class Containers:
         for name in INITIAL_MEMBERS:
             member_env = {"ETCD_NAME": name, "ETCD_INITIAL_ADVERTISE_PEER_URLS": f"http://{name}:2380"}
             self.start_member(name, cluster_env | member_env)
-        self._run("temporal", checkout_container_settings(self._name, *server_command(7233, 8233, "--ip=0.0.0.0")))
+        self._run("temporal", temporal_container_settings(self._name))
         endpoints = [f"http://{name}:2379" for name in INITIAL_MEMBERS]
         clusters_file.write_text(f"[clusters.prod]\nendpoints = {json.dumps(endpoints)}\n")
         self.worker = self._start_worker(clusters_file)

@@ -13,10 +13,9 @@ from typing import Any
 
 from memberflow.local.etcd_cluster import LocalMember, LocalStartupError, bootstrap
 from memberflow.local.processes import clean_environment
-from memberflow.local.temporal_server import temporal_cli
 from memberflow.membership.codes import Code
 from support.harness.command import Command, CommandResult, eventually
-from support.harness.dev_server import DevServer
+from support.harness.dev_server import DevServer, temporal_cli
 from support.harness.executions import Executions
 from support.harness.hosts import Hosts
 from support.harness.relayed_cluster import LOOSE, Cluster, assert_exits_cleanly, dead_follower, follower, once
@@ -91,7 +90,7 @@ class Harness:
 
     def temporal(self, *args: str) -> Any:
         """Run the Temporal CLI as an operator would, and return its parsed JSON output."""
-        command = [str(temporal_cli()), *args, "--address", self.server.address, "--output", "json"]
+        command = [temporal_cli(), *args, "--address", self.server.address, "--output", "json"]
         completed = subprocess.run(command, capture_output=True, text=True, timeout=30, check=False)
         assert completed.returncode == 0, completed.stderr
         return json.loads(completed.stdout) if completed.stdout.strip() else None

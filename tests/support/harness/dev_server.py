@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import asyncio
+import sys
 import time
 from collections.abc import Sequence
 from dataclasses import dataclass, field
+from functools import cache, partial
 from pathlib import Path
 
 from temporalio.client import Client
@@ -14,7 +16,14 @@ from temporalio.service import RPCError
 
 from memberflow.client.payloads import DATA_CONVERTER
 from memberflow.local.processes import ChildProcess, free_port
+from memberflow.local.programs import TEMPORAL, find_program
 from memberflow.local.temporal_server import database_args, server_command, server_environment
+
+
+@cache
+def temporal_cli() -> str:
+    """Return the path of the Temporal CLI that the tests use."""
+    return str(find_program(TEMPORAL, partial(print, file=sys.stderr)))
 
 
 @dataclass
@@ -59,7 +68,7 @@ class DevServer:
     def start_process(self) -> ChildProcess:
         """Start the server without waiting for it."""
         database = database_args(self.directory) if self.persistent else ()
-        command = server_command(self.port, self.ui_port, *database, *self.extra_args)
+        command = server_command(temporal_cli(), self.port, self.ui_port, *database, *self.extra_args)
         self.process = ChildProcess(command, self.directory / "temporal.log", server_environment(self.directory))
         return self.process
 

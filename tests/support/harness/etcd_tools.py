@@ -2,15 +2,13 @@
 
 from __future__ import annotations
 
-import json
 import os
 from pathlib import Path
 from typing import NoReturn
 
 import pytest
 
-from memberflow.local.binary import GO_MODULE_DIR, _build
-from memberflow.settings import cache_dir
+from memberflow.local.programs import ETCD, GoModule, fetch_once
 
 #: Contains one directory per Go module that is built for the tests.
 GO_MODULES = Path(__file__).parent / "go"
@@ -25,12 +23,9 @@ def skip_unavailable(reason: str) -> NoReturn:
 
 def pinned_version() -> str:
     """Return the pinned etcd version."""
-    return str(json.loads((GO_MODULE_DIR / "version.json").read_text())["version"])
+    return ETCD.release.version
 
 
 def tool(name: str) -> Path:
     """Return the path of an etcd tool, built from its Go module and cached."""
-    binary = cache_dir() / f"{name}-{pinned_version()}"
-    if not binary.exists():
-        _build(binary, pinned_version(), GO_MODULES / name, print)
-    return binary
+    return fetch_once(GoModule(GO_MODULES / name, pinned_version()), name, print)
