@@ -27,15 +27,16 @@ test: $(UV)
 # Install the CLI system-wide as PREFIX/bin/memberflow, with dependencies pinned to the tested versions. The
 # Temporal CLI goes into the installation, where every user finds it. DEV_SERVER=no omits it, for a shared Temporal.
 PREFIX ?= /usr/local
+LIB = $(PREFIX)/lib/memberflow
 install: $(UV)
-	@rm -rf build  # may contain stale modules from an earlier version
-	UV_TOOL_BIN_DIR=$(PREFIX)/bin UV_TOOL_DIR=$(PREFIX)/lib/memberflow UV_PYTHON_INSTALL_DIR=$(PREFIX)/lib/memberflow/python \
+	@rm -rf build $(LIB)/memberflow/libexec  # build may contain stale modules from an earlier version
+	UV_TOOL_BIN_DIR=$(PREFIX)/bin UV_TOOL_DIR=$(LIB) UV_PYTHON_INSTALL_DIR=$(LIB)/python \
 		$(UV) tool install --quiet --force --constraints deploy/constraints.txt .
 ifneq ($(DEV_SERVER),no)
-	@temporal=$$($(PREFIX)/bin/memberflow fetch) || { \
-		echo "memberflow is installed, but without its local Temporal dev server." >&2; exit 1; }; \
-		install -d $(PREFIX)/lib/memberflow/memberflow/libexec && \
-		install -m 0755 "$$temporal" $(PREFIX)/lib/memberflow/memberflow/libexec/temporal
+	@if temporal=$$($(PREFIX)/bin/memberflow fetch); then install -m 0755 "$$temporal" $(LIB)/temporal; \
+	elif [ -x $(LIB)/temporal ]; then echo "Keeping the Temporal CLI of the previous installation." >&2; \
+	else echo "memberflow is installed, but without the Temporal CLI for its local dev server." >&2; exit 1; fi
+	@install -d $(LIB)/memberflow/libexec && ln -s ../../temporal $(LIB)/memberflow/libexec/temporal
 endif
 
 # Run the product tests that `make test` skips, except those in tests/deploy.

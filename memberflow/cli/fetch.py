@@ -26,10 +26,13 @@ def fetch(
     install time to avoid a download during an incident. Nothing is downloaded if a recent version is already installed.
     """
     from memberflow.cli.terminal import output_mode, print_stderr, print_structured
-    from memberflow.local.programs import PROGRAMS, check_version, find_program, format_version
+    from memberflow.local.programs import ETCD, check_version, find_program, format_version
+    from memberflow.local.temporal_server import required_temporal
+    from memberflow.settings import state_dir
 
     output_mode.format = "json" if json else output
-    path = find_program(PROGRAMS[program], print_stderr)
-    version = format_version(check_version(PROGRAMS[program], path))
+    required = ETCD if program == "etcd" else required_temporal(state_dir())
+    path = find_program(required, print_stderr)
+    version = format_version(check_version(required, path))
     if not print_structured({"program": program, "path": str(path), "server_version": version}):
         print(path)

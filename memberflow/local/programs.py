@@ -34,6 +34,7 @@ ETCD_GO_MODULE = Path(__file__).parent / "etcd"
 _VERSION_TIMEOUT = 30
 _SOCKET_TIMEOUT = 20
 _PROGRESS_INTERVAL = 3.0
+_HEARTBEAT_INTERVAL = 15.0
 
 
 class _Unavailable(Exception):
@@ -70,7 +71,10 @@ class Release:
         url, archive = f"{self.url}/{file}", target.with_name(file)
         report(f"Downloading {url}")
         if (actual := _download(url, archive, report)) != digest:
-            raise _Unavailable(f"{url} has the SHA-256 {actual}, not the pinned {digest}")
+            # Not _Unavailable: whoever can alter the download must not be able to select the fallback source instead.
+            hint = f"check whether a proxy alters downloads, or install {name} yourself and put it on PATH"
+            message = f"{url} has the SHA-256 {actual}, not the pinned {digest}"
+            raise CommandError(UNAVAILABLE, message, hint, reason_code="ProgramNotFound")
         _extract(archive, name, target)
 
 
@@ -93,7 +97,7 @@ class CondaPackage:
         report(f"Installing {self.package} {self.version} from conda-forge with {installer}")
         prefix, channel = target.with_name("prefix"), ("--override-channels", "--channel", "conda-forge")
         spec = f"{self.package}=={self.version}"
-        _run([installer, "create", "--yes", "--quiet", "--prefix", str(prefix), *channel, spec])
+        _run([installer, "create", "--yes", "--quiet", "--prefix", str(prefix), *channel, spec], report)
         shutil.copyfile(prefix / "bin" / name, target)  # it may be a link into the installer's own cache
 
 
@@ -116,7 +120,7 @@ class GoModule:
         report(f"Building {name} {self.version} from its Go module with {go} (this takes a minute or two)")
         with tempfile.TemporaryDirectory() as caches:  # about 1 GB
             env = {"CGO_ENABLED": "0", "GOPATH": f"{caches}/modules", "GOMODCACHE": "", "GOCACHE": f"{caches}/built"}
-            _run([go, "build", "-trimpath", "-ldflags=-s -w", "-o", str(target), "."], self.directory, env)
+            _run([go, "build", "-trimpath", "-ldflags=-s -w", "-o", str(target), "."], report, self.directory, env)
 
 
 Source = Release | CondaPackage | GoModule
@@ -139,6 +143,8 @@ class Program:
     fallback: CondaPackage | GoModule
     #: What to install if no source is available.
     hint: str
+    #: Follows the minimum version in messages, if it needs an explanation.
+    min_version_note: str = ""
 
 
 TEMPORAL = Program(
@@ -176,7 +182,7 @@ TEMPORAL = Program(
 )
 ETCD = Program(
     name="etcd",
-    title="etcd",
+    title="etcd executable",
     variable="MEMBERFLOW_ETCD",
     version_pattern=r"etcd Version: (\d+)\.(\d+)\.(\d+)",
     min_version=(3, 5),
@@ -213,7 +219,7 @@ def find_program(program: Program, report: Report) -> Path:
     installation, the cache, the release archive and the fallback source. Safe to call from several processes at once.
 
     Raises CommandError: USAGE if the variable names an unusable program, and UNAVAILABLE if no source provides it. The
-    latter lists every source and why it failed.
+    latter lists every source and why it failed. A download with the wrong digest ends the search.
     """
     search = _Search(program)
     if configured := os.environ.get(program.variable):
@@ -224,8 +230,8 @@ def find_program(program: Program, report: Report) -> Path:
     if path := search.installed() or search.cached() or search.fetched(report):
         return path
     tried = "".join(f"\n  - {failure}" for failure in dict.fromkeys(search.failures))
-    message = f"cannot find {program.title} with server version {format_version(program.min_version)} or later. Tried:"
-    raise CommandError(UNAVAILABLE, message + tried, program.hint, reason_code="ProgramNotFound")
+    message = f"cannot find a usable {program.title}. Tried:{tried}"
+    raise CommandError(UNAVAILABLE, message, program.hint, reason_code="ProgramNotFound")
 
 
 def check_version(program: Program, path: Path) -> Version:
@@ -275,7 +281,7 @@ class _Search:
 
     def fetched(self, report: Report) -> Path | None:
         try:
-            with _locked(self.program.name, report):  # another process may have fetched it in the meantime
+            with cache_lock(self.program.name, report):  # another process may have fetched it in the meantime
                 return self.cached() or next(filter(None, (self._fetch(s, report) for s in self.sources)), None)
         except OSError as error:
             self.failures.append(f"cache: cannot write to {cache_dir()} ({error.strerror}); set MEMBERFLOW_CACHE")
@@ -286,7 +292,7 @@ class _Search:
         if target in self.outdated:
             return None
         try:
-            _store(source, self.program.name, target, report)
+            store(source, self.program.name, target, report)
         except (_Unavailable, OSError) as reason:
             self.failures.append(f"{source.label}: {reason}")
             if source is not self.sources[-1]:
@@ -296,19 +302,6 @@ class _Search:
 
     def _cache_path(self, source: Source) -> Path:
         return cache_dir() / source.cache_name(self.program.name)
-
-
-def fetch_once(source: Source, name: str, report: Report) -> Path:
-    """Return the cached executable from a source, and fetch it if it is missing. Raises CommandError (UNAVAILABLE)."""
-    target = cache_dir() / source.cache_name(name)
-    if not target.exists():
-        try:
-            with _locked(name, report):
-                if not target.exists():
-                    _store(source, name, target, report)
-        except (_Unavailable, OSError) as reason:
-            raise CommandError(UNAVAILABLE, f"cannot fetch {name}: {source.label}: {reason}") from reason
-    return target
 
 
 def _check_version(program: Program, path: Path) -> Version:
@@ -327,13 +320,13 @@ def _check_version(program: Program, path: Path) -> Version:
         raise _Unavailable(f"`{path} --version` does not report a server version")
     version = tuple(map(int, match.groups()))
     if version < program.min_version:
-        minimum = format_version(program.min_version)
+        minimum = format_version(program.min_version) + program.min_version_note
         raise _TooOld(f"{path} has server version {format_version(version)}, which is older than {minimum}")
     return version
 
 
 @contextmanager
-def _locked(name: str, report: Report) -> Iterator[None]:
+def cache_lock(name: str, report: Report) -> Iterator[None]:
     """Hold the lock under which a program is written to the cache."""
     cache_dir().mkdir(parents=True, exist_ok=True)
     with (cache_dir() / f".{name}.lock").open("w") as lock:
@@ -345,7 +338,7 @@ def _locked(name: str, report: Report) -> Iterator[None]:
         yield
 
 
-def _store(source: Source, name: str, target: Path, report: Report) -> None:
+def store(source: Source, name: str, target: Path, report: Report) -> None:
     """Fetch a program to `target` atomically, so that no process can run a partial file. The caller holds the lock."""
     work = target.with_name(f".{name}.partial")
     shutil.rmtree(work, ignore_errors=True)  # left behind by a process that was killed
@@ -404,17 +397,20 @@ def _extract(archive: Path, name: str, target: Path) -> None:
             copy(tar.extractfile(entry) for entry in tar if Path(entry.name).name == name)
 
 
-def _run(command: Sequence[str], cwd: Path | None = None, env: Mapping[str, str] | None = None) -> None:
-    """Run an installer or a compiler. If it fails, the reason is the end of its output."""
-    result = subprocess.run(
-        command,
-        cwd=cwd,
-        env={**os.environ, **(env or {})},
-        stdin=subprocess.DEVNULL,
-        stdout=subprocess.PIPE,
-        stderr=subprocess.STDOUT,
-        check=False,
-    )
-    if result.returncode != 0:
-        last_lines = result.stdout.decode(errors="replace").strip().splitlines()[-3:]
-        raise _Unavailable(" ".join(map(str.strip, last_lines)) or f"exit code {result.returncode}")
+def _run(command: Sequence[str], report: Report, cwd: Path | None = None, env: Mapping[str, str] | None = None) -> None:
+    """Run an installer or a compiler, and report the elapsed time. If it fails, the reason is the end of its output."""
+    started_at, output, env = time.monotonic(), None, {**os.environ, **(env or {})}
+    with subprocess.Popen(
+        command, cwd=cwd, env=env, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.STDOUT
+    ) as process:
+        try:
+            while output is None:
+                try:
+                    output, _ = process.communicate(timeout=_HEARTBEAT_INTERVAL)
+                except subprocess.TimeoutExpired:
+                    report(f"  still running after {time.monotonic() - started_at:.0f}s")
+        finally:
+            process.kill()  # after Ctrl-C
+    if process.returncode != 0:
+        last_lines = output.decode(errors="replace").strip().splitlines()[-3:]
+        raise _Unavailable(" ".join(map(str.strip, last_lines)) or f"exit code {process.returncode}")

@@ -95,7 +95,7 @@ async def serve(options: dict[str, Any]) -> int:
 def _disable_news(cli: str, directory: Path) -> list[str]:
     """Return the flag that disables the UI's news feed. Versions that lack the flag have no news feed."""
     command = [cli, "server", "start-dev", "--help"]
-    usage = subprocess.run(command, env=server_environment(directory), capture_output=True, check=False).stdout
+    usage = subprocess.run(command, env=server_environment(directory), capture_output=True, check=True).stdout
     return [_DISABLE_NEWS] if _DISABLE_NEWS.encode() in usage else []
 
 

@@ -185,10 +185,12 @@ class Supervisor:
         cutoff = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(time.time() - self.idle_timeout))
         query = f"WorkflowType != 'ClusterLock' AND (CloseTime IS NULL OR CloseTime > '{cutoff}')"
         command = [self.info["temporal_cli"], "workflow", "count", "--query", query, "--address", self.info["address"]]
-        with suppress(OSError, subprocess.TimeoutExpired):  # the cache may have been cleared
+        try:
             result = subprocess.run(command, env=clean_environment(), capture_output=True, timeout=30, check=False)
-            return result.stdout.strip() != b"Total: 0"
-        return True
+        except (OSError, subprocess.TimeoutExpired) as error:  # the cache may have been cleared
+            print(f"cannot check for open changes, so the dev server keeps running: {error}", flush=True)
+            return True
+        return result.stdout.strip() != b"Total: 0"
 
 
 def main() -> None:

@@ -37,8 +37,11 @@ def required_temporal(directory: Path) -> Program:
     version = tuple(map(int, re.findall(rb"\d+", version_file.read_bytes())))
     if version <= TEMPORAL.min_version:
         return TEMPORAL
-    reason = f"server {format_version(version)} wrote {database}, and an older one could damage it"
-    return replace(TEMPORAL, min_version=version, hint=f"{reason}. Either {TEMPORAL.hint}")
+    hint = (
+        f"put a Temporal CLI with server {format_version(version)} or later on PATH, "
+        "because an older one could damage the database"
+    )
+    return replace(TEMPORAL, min_version=version, min_version_note=f", the version that wrote {database}", hint=hint)
 
 
 def server_command(cli: str, port: int, ui_port: int, *extra_args: str) -> list[str]:

@@ -18,7 +18,7 @@ import pytest
 from pseudo_terminal import without_sync_details
 
 from memberflow.local.processes import clean_environment
-from memberflow.settings import cache_dir
+from memberflow.local.programs import PROGRAMS, find_program
 from support.harness.core import Command, eventually
 
 ROOT = Path(__file__).parents[2]
@@ -56,6 +56,11 @@ Stopped all demo processes.
 pytestmark = pytest.mark.skipif(not Path("/proc/self/environ").exists(), reason="processes are found through /proc")
 
 
+def program_variables():
+    """Return the variables that point the demo at the programs that the other tests use."""
+    return {program.variable: str(find_program(program, print)) for program in PROGRAMS.values()}
+
+
 class Demo:
     """A running `memberflow demo`. Its processes are identified by a marker in their environment."""
 
@@ -63,7 +68,7 @@ class Demo:
         self._parent = directory
         marker = str(uuid4())
         self._marker = f"DEMO_MARK={marker}".encode()
-        overrides = {"MEMBERFLOW_CACHE": str(cache_dir()), "DEMO_MARK": marker, "TMPDIR": str(directory)}
+        overrides = {**program_variables(), "DEMO_MARK": marker, "TMPDIR": str(directory)}
         self.env = {**clean_environment(), **overrides}
         self.command = Command(self.env, "demo", *args, interpreter=True)
 
@@ -144,7 +149,7 @@ def test_demo_runs_from_directory_outside_default_sys_path(etcd_binary, tmp_path
     for entry in (*packages, *installed.iterdir()):
         (site_packages / entry.name).symlink_to(entry)
     program = f"import sys; sys.path.insert(0, {str(site_packages)!r}); from memberflow.__main__ import main; main()"
-    env = {**clean_environment(), "MEMBERFLOW_CACHE": str(cache_dir())}
+    env = {**clean_environment(), **program_variables()}
     command = [sys._base_executable, "-P", "-c", program, "demo"]
     result = subprocess.run(command, env=env, capture_output=True, text=True, timeout=120, check=False)
     assert (result.returncode, "Added etcd-4 to demo as a voter" in result.stderr) == (0, True), result

@@ -225,14 +225,16 @@ def test_database_of_newer_server_is_left_intact(machine, database):
     database.write_bytes(database.read_bytes()[:100_000])
     before = {file: file.read_bytes() for file in machine.directory.glob("temporal.db*")}
 
-    result = machine.run("changes", "prod")
-    assert (result.code, f"which is older than {major}.{minor + 1}" in result.stderr) == (2, True), result
+    refusal = f"which is older than {major}.{minor + 1}, the version that wrote {database}"
+    for command in (("changes", "prod"), ("fetch",)):
+        result = machine.run(*command)
+        assert (result.code, refusal in result.stderr) == (2, True), result
 
     # The supervisor checks again, because the executable can be replaced after a command has selected it.
     options = {"clusters_file": machine.env["MEMBERFLOW_CLUSTERS"], "port": None, "ui_port": None, "idle": 60}
     launch(machine.directory, options | {"temporal_cli": temporal_cli()})
     eventually(lambda: not machine.is_locked(), "the supervisor to exit")
-    assert f"server {major}.{minor + 1} wrote {database}" in (machine.directory / "up.log").read_text()
+    assert refusal in (machine.directory / "up.log").read_text()
     assert {file: file.read_bytes() for file in machine.directory.glob("temporal.db*")} == before
 
 

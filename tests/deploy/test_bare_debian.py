@@ -50,7 +50,7 @@ def install_commands(method, release_url):
         lines = [line for line in documented_commands(README) if line.startswith("make ")]
         assert [line.split()[1] for line in lines] == ["demo", "test", "install"]
         # Skip `make test`, which this test suite already covers. The installation must not depend on the cache.
-        return [lines[0], lines[2], "export MEMBERFLOW_CACHE=/nonexistent"]
+        return [lines[0], lines[2], "export MEMBERFLOW_CACHE=/dev/null/unusable"]
     curl, chmod, uv_install = documented_commands(release_notes(release_url))
     if method == "file":
         return [curl, chmod, "memberflow demo"]

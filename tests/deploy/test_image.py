@@ -33,7 +33,7 @@ def seeded_base(docker, base_image):
 
 def test_image_does_not_contain_temporal(docker, memberflow_image):
     result = docker("run", "--rm", "--network=none", memberflow_image, "fetch")
-    assert (result.code, "cannot find Temporal CLI" in result.stderr) == (3, True), result
+    assert (result.code, "cannot find a usable Temporal CLI" in result.stderr) == (3, True), result
 
 
 def test_demo_runs_in_compose_image(docker, build_image, seeded_base, etcd_binary):

@@ -14,9 +14,11 @@ from pathlib import Path
 
 import pytest
 import yaml
+from bare_debian import copy_repository
 from provisioning import ROOT, documented_command, run, uv
 
 from memberflow.local.programs import PROGRAMS
+from support.harness.dev_server import temporal_cli
 
 TIMEOUT = 10 * 60
 SYSTEM_PATH = "/usr/local/bin:/usr/bin:/bin"
@@ -62,7 +64,7 @@ def test_documented_install_stops_on_checksum_mismatch(tmp_path):
 def test_sbom_lists_every_package_in_executable(dist):
     sbom = json.loads(only_match(dist, "*.cdx.json").read_text())
     assert sbom["bomFormat"] == "CycloneDX"
-    components = {(entry["name"], entry["version"]) for entry in sbom["components"]}
+    components = {(entry["name"], entry.get("version")) for entry in sbom["components"]}
     with zipfile.ZipFile(only_match(dist, "*.pyz")) as file:
         names = file.namelist()
         metadata = [file.read(n).decode() for n in names if n.endswith(".dist-info/METADATA")]
@@ -75,15 +77,14 @@ def test_sbom_lists_every_package_in_executable(dist):
 
 
 def test_make_sbom_lists_dependencies_with_hashes():
-    """Each component has the SHA-256 of every one of its distribution files."""
+    """Each package and release archive has the SHA-256 of every one of its distribution files."""
     result = run("make", "sbom", env={**os.environ, "UV": uv()}, cwd=ROOT)
     assert result.code == 0, result
     components = json.loads((ROOT / "sbom.cdx.json").read_text())["components"]
     assert {"temporalio", "grpcio"} <= {component["name"] for component in components}
-    programs = {component["name"]: component for component in components if component["type"] == "application"}
-    assert programs.keys() == PROGRAMS.keys()
-    assert "temporalio-cli" in programs["temporal"]["description"]
-    for component in components:
+    programs = {component["name"] for component in components if component["type"] == "application"}
+    assert programs >= {*PROGRAMS, "temporalio-cli", "unshare"}
+    for component in (entry for entry in components if entry["name"] not in programs - PROGRAMS.keys()):
         files = [file for file in component["externalReferences"] if file["type"] == "distribution"]
         assert files, component["name"]
         assert all(file["hashes"][0]["alg"] == "SHA-256" for file in files), component["name"]
@@ -213,6 +214,25 @@ def test_make_installs_uv_only_with_matching_hash(checkout, fresh_env):
     assert refused.code != 0
     assert "HASHES" in refused.stderr
     assert not (checkout / ".uv" / "bin" / "uv").exists()
+
+
+@pytest.mark.timeout(TIMEOUT)
+def test_make_install_provides_temporal_without_cache_or_network(fresh_env, tmp_path):
+    """An upgrade during which the Temporal CLI cannot be fetched keeps the previous copy."""
+    copy_repository(tmp_path / "clone")
+    unavailable = {"MEMBERFLOW_CACHE": "/dev/null/unusable", "PATH": "/usr/bin:/bin"}
+    prefix = tmp_path / "prefix"
+
+    def install_and_fetch(*variables, **env):
+        make = ("make", "install", f"UV={uv()}", f"PREFIX={prefix}", *variables)
+        installed = run(*make, env=fresh_env | unavailable | env, cwd=tmp_path / "clone", timeout=TIMEOUT)
+        return installed.code, run(prefix / "bin" / "memberflow", "fetch", env=fresh_env | unavailable).code
+
+    assert install_and_fetch() == (2, 3)
+    assert install_and_fetch("DEV_SERVER=no") == (0, 3)
+    assert install_and_fetch(MEMBERFLOW_TEMPORAL_CLI=temporal_cli()) == (0, 0)
+    assert install_and_fetch() == (0, 0)
+    shutil.rmtree(prefix)
 
 
 @pytest.mark.parametrize("missing", ["ensurepip", "venv"])

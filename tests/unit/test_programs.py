@@ -14,6 +14,7 @@ from dataclasses import replace
 from functools import partial
 from http.server import SimpleHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
+from subprocess import CalledProcessError
 
 import pytest
 
@@ -21,6 +22,7 @@ from memberflow.client.errors import UNAVAILABLE, USAGE, CommandError
 from memberflow.local import programs
 from memberflow.local.processes import free_port
 from memberflow.local.programs import ETCD, ETCD_GO_MODULE, PROGRAMS, TEMPORAL, find_program
+from memberflow.local.proxy import _disable_news
 from memberflow.local.temporal_server import required_temporal
 from support.harness.command import eventually
 from tools.verify_pins import mismatches
@@ -235,14 +237,15 @@ def test_concurrent_searches_download_once(online, monkeypatch):
 
 
 def test_archive_with_wrong_digest_is_rejected(online):
-    """The error gives both digests, and nothing is cached."""
+    """The error gives both digests, nothing is cached, and the fallback source is not used instead."""
+    log = online.installer()
     pinned = online.program.release.archives
     online.publish()
     published = online.program.release.archives
     online.change_release(archives=pinned)
     message = online.error().message
     assert any(f"has the SHA-256 {published[s][1]}, not the pinned {pinned[s][1]}" in message for s in pinned)
-    assert online.cache_contents() == []
+    assert (online.cache_contents(), log.exists()) == ([], False)
 
 
 def test_archive_without_the_program_is_rejected(online):
@@ -299,6 +302,16 @@ def test_failed_build_reports_last_lines_of_output(sources):
 
 
 @only_etcd
+def test_slow_build_reports_progress(sources, monkeypatch):
+    """The build ends only after its progress has been reported."""
+    monkeypatch.setattr(programs, "_HEARTBEAT_INTERVAL", 0.01)
+    done = sources.directory / "done"
+    script(sources.bin / "go", f"until [ -e {done} ]; do /bin/sleep 0.01; done; exit 7")
+    with pytest.raises(CommandError, match="go build: exit code 7"):
+        find_program(sources.program, lambda message: "still running after" in message and done.touch())
+
+
+@only_etcd
 def test_build_removes_go_caches(sources):
     """They take up about a gigabyte."""
     log, built = sources.directory / "log", sources.executable(sources.directory / "built")
@@ -310,7 +323,7 @@ def test_build_removes_go_caches(sources):
 def test_error_lists_every_source_in_order(sources):
     error = sources.error()
     first, *tried = error.message.splitlines()
-    assert (error.code, first.startswith(f"cannot find {sources.program.title} ")) == (UNAVAILABLE, True)
+    assert (error.code, first.startswith(f"cannot find a usable {sources.program.title}.")) == (UNAVAILABLE, True)
     labels = [*dict.fromkeys(line.removeprefix("  - ").split(":")[0] for line in tried)]
     assert labels == ["PATH", "cache", "release archive", {"etcd": "go build", "temporal": "conda-forge"}[sources.name]]
     assert ("refused" in tried[-2], "on PATH" in tried[-1], "on PATH" in error.hint) == (True, True, True)
@@ -321,7 +334,7 @@ def test_release_and_go_module_pin_same_etcd():
     assert ETCD.fallback.version == ETCD.release.version
 
 
-# ---- The version that a database requires ----
+# ---- Differences between Temporal versions ----
 
 
 @only_temporal
@@ -333,12 +346,21 @@ def test_server_older_than_the_database_is_skipped(online):
     online.executable(online.bin / "temporal", "1.39.5")
     online.publish("1.39.0")
     online.installer(version="1.31.0")
-    assert f"server 1.40 wrote {online.directory}/temporal.db" in online.error().hint
+    assert "server 1.40 or later" in online.error().hint
     online.messages.clear()
-    assert "older than 1.40" in online.error().message
+    assert f"older than 1.40, the version that wrote {online.directory}/temporal.db" in online.error().message
     assert online.messages == []
     online.executable(online.cached, "1.40.0")
     assert online.find() == online.cached
+
+
+def test_news_feed_is_disabled_if_the_cli_has_one(tmp_path):
+    """The flag is an error in older versions. If the CLI cannot tell, the server must not start without it."""
+    flag = "--ui-disable-news-fetch"
+    assert _disable_news(script(tmp_path / "new", f"echo '  {flag}'"), tmp_path) == [flag]
+    assert _disable_news(script(tmp_path / "old", "echo '  --ui-ip'"), tmp_path) == []
+    with pytest.raises(CalledProcessError):
+        _disable_news(script(tmp_path / "broken", "exit 1"), tmp_path)
 
 
 def test_deleted_database_requires_no_version(tmp_path):

@@ -8,7 +8,8 @@ from typing import NoReturn
 
 import pytest
 
-from memberflow.local.programs import ETCD, GoModule, fetch_once
+from memberflow.local.programs import ETCD, GoModule, cache_lock, store
+from memberflow.settings import cache_dir
 
 #: Contains one directory per Go module that is built for the tests.
 GO_MODULES = Path(__file__).parent / "go"
@@ -26,6 +27,17 @@ def pinned_version() -> str:
     return ETCD.release.version
 
 
+def build_once(name: str, version: str, module: Path) -> Path:
+    """Return the cached executable of a Go module, and build it if it is missing."""
+    source = GoModule(module, version)
+    target = cache_dir() / source.cache_name(name)
+    if not target.exists():
+        with cache_lock(name, print):
+            if not target.exists():
+                store(source, name, target, print)
+    return target
+
+
 def tool(name: str) -> Path:
     """Return the path of an etcd tool, built from its Go module and cached."""
-    return fetch_once(GoModule(GO_MODULES / name, pinned_version()), name, print)
+    return build_once(name, pinned_version(), GO_MODULES / name)

@@ -6,9 +6,8 @@ import re
 import subprocess
 from pathlib import Path
 
-from memberflow.local.programs import GoModule, fetch_once
 from memberflow.settings import cache_dir
-from support.harness.etcd_tools import GO_MODULES, skip_unavailable
+from support.harness.etcd_tools import GO_MODULES, build_once, skip_unavailable
 
 #: The minor versions whose latest patch release is built from its Go module.
 MINORS = ("3.5", "3.6", "3.7")
@@ -35,7 +34,7 @@ def etcd_3_4() -> Path:
 
 def etcd_3_5_1() -> Path:
     """Return etcd 3.5.1, which has several known bugs, built from its Go module and cached."""
-    return fetch_once(GoModule(GO_MODULES / "etcd351", "3.5.1"), "etcd", print)
+    return build_once("etcd", "3.5.1", GO_MODULES / "etcd351")
 
 
 def patch_version(minor: str) -> str:
@@ -47,7 +46,7 @@ def patch_version(minor: str) -> str:
 
 def latest_binary(minor: str) -> Path:
     """Return the latest etcd binary of a minor version, built from its Go module and cached."""
-    return fetch_once(GoModule(_module(minor), patch_version(minor)), "etcd", print)
+    return build_once("etcd", patch_version(minor), _module(minor))
 
 
 def _module(minor: str) -> Path:
