@@ -23,8 +23,9 @@ def memberflow_image(built_image):
 def seeded_base(docker, base_image):
     """Yield a base image with the Temporal CLI in root's cache, which only the build can read."""
     name, cached = f"{base_image}-seeded", f"/root/.cache/memberflow/{TEMPORAL.release.cache_name('temporal')}"
-    mount = f"--volume={temporal_cli()}:/temporal:ro"
-    assert docker("run", f"--name={name}", mount, base_image, "install", "-D", "/temporal", cached).code == 0
+    # The image inherits the container's settings, which on an engine without a bridge would disable the network.
+    options = (f"--name={name}", "--network=host", f"--volume={temporal_cli()}:/temporal:ro")
+    assert docker("run", *options, base_image, "install", "-D", "/temporal", cached).code == 0
     assert docker("commit", name, name).code == 0
     docker("rm", name)
     yield name
