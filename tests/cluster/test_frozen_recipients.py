@@ -54,7 +54,8 @@ CASES = [
     FrozenCase("MemberAdd", False, "promoted", "joined"),
     FrozenCase("MemberAdd", True, "cancelled", "same"),
     FrozenCase("MemberPromote", False, "promoted", "joined"),
-    FrozenCase("MemberPromote", True, "promoted", "joined", "as a follower"),
+    # The new leader may lose the forwarded proposal. The follower retries it 5s later, which is after the rollback.
+    FrozenCase("MemberPromote", True, "promoted or cancelled", "joined", "as a follower"),
     # A thawed leader steps down and has no leader for up to a heartbeat, so `hasleader` makes it reject the request.
     FrozenCase("MemberPromote", True, "cancelled", "same", "without a leader"),
     FrozenCase("MemberRemove", False, "removed", "gone"),
@@ -187,6 +188,8 @@ def run_with_frozen_recipient(harness: Harness, case: FrozenCase) -> tuple[Clust
     change = start_change(case, cluster, subject)
     eventually(recipient.frozen.is_set, f"{case.method} to arrive", 60)
     eventually(partial(has_stopped_waiting, harness, case, change, time.monotonic()), "the request to time out", 60)
+    if case.cancelled and case.method == "MemberPromote":
+        assert not cluster.sent("MemberRemove"), "the learner was rolled back while its promotion was in doubt"
     thaw(case, cluster, recipient)
     thawed_at = time.monotonic()
     change.start_member()
