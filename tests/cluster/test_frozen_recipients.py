@@ -3,7 +3,7 @@ A member freezes with a request in its socket buffer, and is thawed after the ch
 
 The member then reads the request and forwards it to the current leader. Its relay does not propagate the client's
 cancellation, so the request is always executed. The outcome must account for any late effect. `make frozen RUNS=20`
-runs every case 20 times, and prints how often the frozen request took effect.
+runs every case 20 times, and prints how etcd responded to the frozen request.
 """
 
 from __future__ import annotations
@@ -38,6 +38,7 @@ class FrozenCase:
 
     method: Literal["MemberAdd", "MemberPromote", "MemberRemove", "MoveLeader"]
     cancelled: bool
+    #: The possible outcomes, separated by " or ". If the recipient accepts the request, only the first is possible.
     outcome: str
     #: The expected membership: unchanged, with a new voter, or with a voter removed.
     members: Literal["same", "joined", "gone"]
@@ -57,7 +58,8 @@ CASES = [
     # The new leader may lose the forwarded proposal. The follower retries it 5s later, which is after the rollback.
     FrozenCase("MemberPromote", True, "promoted or cancelled", "joined", "as a follower"),
     # A thawed leader steps down and has no leader for up to a heartbeat, so `hasleader` makes it reject the request.
-    FrozenCase("MemberPromote", True, "cancelled", "same", "without a leader"),
+    # If a buffered heartbeat arrives first, it forwards the request instead, which times out but can still take effect.
+    FrozenCase("MemberPromote", True, "promoted or cancelled", "joined", "without a leader"),
     FrozenCase("MemberRemove", False, "removed", "gone"),
     # A thawed member may reject the removal, because it has no leader or its peer connections are too young.
     FrozenCase("MemberRemove", True, "removed or cancelled", "gone"),
@@ -206,13 +208,9 @@ def test_outcome_accounts_for_request_to_frozen_recipient(harness, case, run, re
     record_property("scenario", str(case))
     cluster, before, result = run_with_frozen_recipient(harness, case)
     record_property("response", cluster.sent(case.method)[0].code)
-    outcome = result.json["outcome"]
-    if_accepted, *if_rejected = case.outcome.split(" or ")
+    outcome, possible = result.json["outcome"], case.outcome.split(" or ")
     accepted = cluster.sent(case.method)[0].code == "OK"
-    assert outcome == (if_accepted if accepted or not if_rejected else if_rejected[0]), (
-        result,
-        cluster.sent(case.method),
-    )
+    assert outcome in (possible[:1] if accepted else possible), (result, cluster.sent(case.method))
     assert result.code == (1 if outcome == "cancelled" else 0), result
     assert not cluster.unused_faults()
     assert not result.json.get("in_doubt"), result

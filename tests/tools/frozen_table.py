@@ -6,8 +6,8 @@ import sys
 from collections import Counter, defaultdict
 from xml.etree import ElementTree as ET
 
-#: The gRPC status of a request that took effect after its recipient was thawed.
-TOOK_EFFECT = "OK"
+#: The gRPC status of a request that its recipient accepted after being thawed.
+ACCEPTED = "OK"
 
 
 def properties(testcase: ET.Element) -> dict[str, str]:
@@ -32,11 +32,11 @@ def main(reports: list[str]) -> None:
             runs[scenario] += 1
             failures[scenario] += has_failed(testcase)
             responses[scenario][recorded.get("response") or "no response"] += 1
-    print("| scenario | runs | failures | frozen request took effect | other responses |")
+    print("| scenario | runs | failures | frozen request accepted | other responses |")
     print("|---|---|---|---|---|")
     for scenario, counts in responses.items():
-        others = ", ".join(f"{count} {code}" for code, count in counts.most_common() if code != TOOK_EFFECT)
-        print(f"| {scenario} | {runs[scenario]} | {failures[scenario]} | {counts[TOOK_EFFECT]} | {others or '-'} |")
+        others = ", ".join(f"{count} {code}" for code, count in counts.most_common() if code != ACCEPTED)
+        print(f"| {scenario} | {runs[scenario]} | {failures[scenario]} | {counts[ACCEPTED]} | {others or '-'} |")
 
 
 if __name__ == "__main__":
