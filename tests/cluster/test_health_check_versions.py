@@ -23,10 +23,10 @@ def test_health_check_finds_diverged_and_stalled_voter(harness, tmp_path, minor)
     etcd, odd = EtcdClient(ConnectionConfig(urls, username="root", password_file=password_file)), follower(cluster)
     odd_id = cluster.id_of(odd)
     with WriteLoad(cluster):
-        assert not any(etcd.with_health(etcd.check_status()).revision_conflicts for _ in range(20))
+        assert not any(etcd.with_health(etcd.check_status()).health.revision_conflicts for _ in range(20))
     diverge(cluster, odd)
     enable_auth(cluster)
     etcd = EtcdClient(ConnectionConfig(urls, username="root", password_file=password_file))
     assert etcd.with_health(etcd.check_status()).diverged == {odd_id}
     with hung_disk(odd):
-        assert etcd.with_health(etcd.check_status()).stalled == (odd_id,)
+        assert etcd.with_health(etcd.check_status()).health.stalled == (odd_id,)

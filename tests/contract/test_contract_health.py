@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from backends import add_started
 
+from memberflow.membership.model.status import FAILED, State
 from support.harness.core import eventually
 
 
@@ -13,23 +14,22 @@ def check_health(backend, learner_id: str = ""):
 
 def test_only_the_health_check_reveals_a_hung_disk(backend):
     healthy = check_health(backend)
-    assert (healthy.stalled, healthy.diverged, len(healthy.revisions)) == ((), set(), 3)
+    assert (healthy.health.stalled, healthy.diverged, len(healthy.revisions)) == ((), set(), 3)
     follower = next(m for m in healthy.voters if m.id != healthy.leader)
     with backend.hung_disk(follower.id):
         status = backend.etcd.check_status()
-        assert follower in status.live_voters
+        assert status.state(follower) is State.UNCHECKED
         status = backend.etcd.with_health(status)
-        assert (status.stalled, status.diverged, status.down_voters) == ((follower.id,), set(), ())
-        assert follower not in status.live_voters
-    eventually(lambda: len(check_health(backend).live_voters) == 3, "the voter to recover")
+        assert (status.voters_in(*FAILED), status.state(follower)) == ((follower,), State.STALLED)
+    eventually(lambda: len(check_health(backend).voters_in(State.HEALTHY)) == 3, "the voter to recover")
 
 
 def test_learner_with_hung_disk_is_stalled(backend):
     learner = add_started(backend)
     status = check_health(backend, learner.id)
-    assert (status.stalled, status.revision_conflicts, learner.id in status.revisions) == ((), (), True)
+    assert (status.state(learner), status.health.revision_conflicts) == (State.HEALTHY, ())
     with backend.hung_disk(learner.id):
-        assert backend.etcd.with_health(status, learner.id).stalled == (learner.id,)
+        assert backend.etcd.with_health(status, learner.id).health.stalled == (learner.id,)
 
 
 def test_divergence_is_found_while_an_alarm_is_active(backend):
@@ -39,4 +39,4 @@ def test_divergence_is_found_while_an_alarm_is_active(backend):
     backend.fill(status.leader)
     eventually(lambda: odd.id in backend.etcd.check_status().readers, "the member to respond")
     status = check_health(backend)
-    assert (status.diverged, status.stalled) == ({odd.id}, ())
+    assert (status.diverged, status.health.stalled) == ({odd.id}, ())
