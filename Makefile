@@ -88,8 +88,10 @@ histories: $(UV)
 screenshots: $(UV)
 	PYTHONPATH=tests $(RUN) --with playwright==1.55 python tests/tools/record_screenshot.py
 
-# Regenerate docs/schema and the tables in docs/ from the CLI, the models and the list of known etcd bugs.
+# Regenerate docs/schema and the tables in docs/ from the CLI, the models, the rules and the list of known etcd bugs.
+# They quote the help of --force, so that comes first.
 reference: $(UV)
+	PYTHONPATH=tests $(RUN) python tests/tools/write_reference.py --force-help
 	PYTHONPATH=tests $(RUN) python tests/tools/write_reference.py
 
 # Measure the duration, requests and connections of a join. Run this after adding a status check or a request.

@@ -25,7 +25,7 @@ class Code(StrEnum):
     MEMBER_LISTS_DIFFER = "MemberListsDiffer"
     #: At least one voter is down.
     VOTER_DOWN = "VoterDown"
-    #: A member responds, but does not keep up with the log. Its disk may be hung.
+    #: A member is running, but does not keep up with the log. Its disk may be hung, or it is being defragmented.
     MEMBER_STALLED = "MemberStalled"
     #: The voters are at different revisions after applying the same log, so their data differs.
     VOTERS_DIVERGED = "VotersDiverged"
@@ -39,6 +39,8 @@ class Code(StrEnum):
     MIXED_PEER_SCHEMES = "MixedPeerSchemes"
     #: etcd lists a member that was removed earlier (etcd#20967).
     ZOMBIE_LISTED = "ZombieListed"
+    #: A member runs with `--force-new-cluster`, so its next restart would drop all other members.
+    FORCE_NEW_CLUSTER = "ForceNewCluster"
     #: The cluster has a learner that this change did not add and the policy does not list.
     FOREIGN_LEARNER_PRESENT = "ForeignLearnerPresent"
     #: An alarm is active, so the cluster rejects writes.

@@ -6,23 +6,40 @@ import re
 import shutil
 import subprocess
 from collections.abc import Iterator
-from contextlib import closing, contextmanager
+from contextlib import AbstractContextManager, closing, contextmanager, suppress
 from pathlib import Path
+from threading import Thread
+
+import grpc
 
 from memberflow.etcd.stubs import rpc_pb2
+from memberflow.local import loopback
 from memberflow.local.etcd_cluster import LocalMember
 from support.harness.core import Cluster, eventually
 from support.harness.etcd_tools import skip_unavailable
 
 
+def hung_disk(member: LocalMember) -> AbstractContextManager[None]:
+    """Hold the member's `fdatasync` calls until the block exits."""
+    return _held_syscalls(member, "fdatasync")
+
+
 @contextmanager
-def hung_disk(member: LocalMember) -> Iterator[None]:
-    """Hold the member's `fdatasync` calls until the block exits. Requires strace, and permission to trace."""
+def _held_syscalls(member: LocalMember, names: str, *options: str) -> Iterator[None]:
+    """Hold these system calls until the block exits. Requires strace, and permission to trace."""
     if not shutil.which("strace"):
         skip_unavailable("strace is not installed")
     assert member.process
     pid = member.process.pid
-    command = ["strace", "-qqf", "-o/dev/null", "-etrace=fdatasync", "-einject=fdatasync:delay_enter=600s", f"-p{pid}"]
+    command = [
+        "strace",
+        "-qqf",
+        "-o/dev/null",
+        f"-etrace={names}",
+        f"-einject={names}:delay_enter=600s",
+        *options,
+        f"-p{pid}",
+    ]
     with subprocess.Popen(command) as tracer:
 
         def is_attached() -> bool:
@@ -65,3 +82,25 @@ def make_leader(cluster: Cluster, member: LocalMember) -> None:
     with closing(cluster.client(cluster.leader())) as client:
         client.maintenancestub.MoveLeader(request, timeout=10)
     eventually(lambda: cluster.leader() is member, f"{member.name} to lead")
+
+
+@contextmanager
+def defragmenting(cluster: Cluster, member: LocalMember) -> Iterator[None]:
+    """
+    Keep a real defragmentation of the member's database running until the block exits.
+
+    It is held at its last step, the rename of the new database file, so the member's WAL is not affected.
+    """
+
+    def defragment() -> None:
+        with closing(cluster.client(member)) as client, suppress(grpc.RpcError):  # the member may be removed meanwhile
+            client.maintenancestub.Defragment(rpc_pb2.DefragmentRequest(), timeout=600)
+
+    database = member.directory / "data" / "member" / "snap" / "db"
+    request = Thread(target=defragment, daemon=True)
+    with _held_syscalls(member, "?rename,?renameat,?renameat2", f"-P{database}"):
+        request.start()
+        metrics = f"{member.client_url}/metrics"
+        eventually(lambda: b"etcd_disk_defrag_inflight 1" in loopback.get(metrics, timeout=3), "the defragmentation")
+        yield
+    request.join(30)

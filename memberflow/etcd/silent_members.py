@@ -1,0 +1,175 @@
+"""
+Evidence about members that do not respond to `Status`, or do not follow the leader.
+
+Such a member may be dead, out of this worker's reach, catching up after a restart, or being defragmented. Each of these
+needs positive evidence. If a request here fails, the member's state stays unknown.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection
+from dataclasses import dataclass
+from functools import partial
+from math import inf
+from typing import Any
+
+from memberflow.etcd import parsing
+from memberflow.etcd.rpc import Page
+from memberflow.etcd.scheduler import Scheduler
+from memberflow.etcd.status_check import LOCAL_LIST_REQUEST, STATUS_REQUEST, ReadFunction, successful
+from memberflow.membership.model.status import ClusterStatus, Member, RaftProgress, State
+from memberflow.membership.reasons.errors import MemberflowError
+from memberflow.membership.reasons.etcd_errors import Kind, has_kind
+
+# All times are in seconds.
+
+# A member is silent once the leader has received nothing from it for this long. A running voter responds to heartbeats,
+# and if a congested link delays those, it asks for votes within two election timeouts (raft.go, `tickElection`).
+SILENCE_PERIOD = 2.0
+# The same, for a member to which the leader has no connection either. It could still be posting its responses.
+DISCONNECTED_SILENCE_PERIOD = 0.3
+# The first interval between polls of the leader's view. It doubles with each poll.
+MIN_POLL_INTERVAL = 0.02
+# The timeout of the requests that tell a blocked database from a silent process. They reuse an open connection.
+BLOCKED_PROBE_TIMEOUT = 0.5
+
+#: Takes a client URL, a path and a timeout. Returns an empty page on failure.
+PageFunction = Callable[[str, str, float], Page]
+
+
+@dataclass(frozen=True)
+class Blocked:
+    """A member whose process responds, although its database does not."""
+
+    url: str
+    #: None if its `/metrics` does not tell.
+    is_defragmenting: bool | None
+
+
+def find_blocked(
+    read: ReadFunction, page: PageFunction, scheduler: Scheduler, urls: Collection[str], cluster_id: int
+) -> dict[str, Blocked]:
+    """
+    Return the members with a blocked database, by ID. `urls` are those at which `Status` has just timed out.
+
+    During a defragmentation, or if the database hangs (etcd#15477), a member serves its local member list and
+    `/metrics` at once, but not `Status` (verified on 3.5 to 3.7). `Status` is repeated, because one lost response
+    proves nothing.
+    """
+    if not urls:
+        return {}
+    requests: list[Callable[[], Any]] = [
+        partial(read, urls, "Status", STATUS_REQUEST, BLOCKED_PROBE_TIMEOUT),
+        partial(read, urls, "MemberList", LOCAL_LIST_REQUEST, BLOCKED_PROBE_TIMEOUT),
+        *(partial(page, url, "/metrics", BLOCKED_PROBE_TIMEOUT) for url in urls),
+    ]
+    statuses, lists, *pages = scheduler.gather(requests)
+    lists = successful(parsing.reject_other_clusters(lists, cluster_id))
+    blocked = {}
+    for url, (metrics, _) in zip(urls, pages, strict=True):
+        member_id = parsing.hex_id(lists[url].header.member_id) if url in lists else parsing.read_local_id(metrics)
+        if member_id and has_kind(statuses[url], Kind.DeadlineExceeded):
+            blocked[member_id] = Blocked(url, parsing.read_is_defragmenting(metrics))
+    return blocked
+
+
+@dataclass(frozen=True)
+class Traffic:
+    """How many bytes a leader has received from a member, and the monotonic time at which that count was first read."""
+
+    leader: str
+    term: int
+    received: float
+    since: float
+
+
+class ContactCheck:
+    """
+    Asks the leader about the members whose state is unknown: do they acknowledge a new entry, or are they silent?
+
+    A member that does neither, such as one that replays the log over a slow link, stays unknown. Raft's replication
+    state cannot tell: a frozen member stays in StateReplicate, and a slow one falls back to StateProbe.
+
+    `progress` and `metrics` read the leader's pages, and `commit` appends a raft entry. `traffic` is updated in place
+    and outlives the check, so that a silence need not be waited for twice.
+    """
+
+    def __init__(
+        self,
+        status: ClusterStatus,
+        progress: Callable[[], dict[str, RaftProgress]],
+        metrics: Callable[[], bytes],
+        commit: Callable[[], None],
+        scheduler: Scheduler,
+        traffic: dict[str, Traffic],
+    ) -> None:
+        self._status = status
+        self._progress = progress
+        self._metrics = metrics
+        self._commit = commit
+        self._scheduler = scheduler
+        self._traffic = traffic
+        self._members = [m for m in (*status.voters, *status.learners) if self._is_worth_checking(m)]
+
+    def _is_worth_checking(self, member: Member) -> bool:
+        """Skip a learner that is starting or syncing, which every join polls, and a voter that receives a snapshot."""
+        states = ("StateProbe",) if member.is_learner else ("StateProbe", "StateReplicate")
+        progress = self._status.progress.get(member.id)
+        return (
+            self._status.state(member) is State.UNKNOWN
+            and progress is not None
+            and progress.state in states
+            and (not member.is_learner or bool(member.name or progress.match))
+        )
+
+    def run(self) -> tuple[set[str], set[str]]:
+        """Return the IDs of the voters that have acknowledged a new entry, and those of the silent members."""
+        status, acknowledged = self._status, set[str]()
+        if not self._members or status.leader not in status.progress:
+            return set(), set()
+        periods = self._read_traffic()
+        silent = {i for i, remaining in periods.items() if remaining <= 0}
+        pending = {
+            m.id: periods.get(m.id, SILENCE_PERIOD)
+            for m in self._members
+            if m.id not in silent and (not m.is_learner or periods.get(m.id, inf) <= DISCONNECTED_SILENCE_PERIOD)
+        }
+        if not pending:
+            return set(), silent
+        started, interval = self._scheduler.now(), MIN_POLL_INTERVAL
+        if any(status.raft_state(i) == "StateReplicate" for i in pending):
+            try:
+                self._commit()
+            except MemberflowError:
+                return set(), silent
+        progress: dict[str, RaftProgress] = {}
+        while waiting := [period for i, period in pending.items() if i not in acknowledged]:
+            remaining = started + max(waiting) - self._scheduler.now()
+            self._scheduler.sleep(max(0.0, min(interval, remaining)))
+            progress, last_index = self._progress(), status.progress[status.leader].match
+            acknowledged |= {m.id for m in status.voters if m.id in progress and progress[m.id].match > last_index}
+            if remaining <= interval:
+                break
+            interval *= 2
+        acknowledged &= pending.keys()
+        if pending.keys() - acknowledged and status.leader in progress:  # only a leader reports any progress
+            silent = {i for i, remaining in self._read_traffic().items() if remaining <= 0}
+        return acknowledged, silent - acknowledged
+
+    def _read_traffic(self) -> dict[str, float]:
+        """Return for how many more seconds each member has to stay silent. Empty without the leader's `/metrics`."""
+        status, asked_at = self._status, self._scheduler.now()
+        page = self._metrics()
+        connected = parsing.read_active_peers(status.leader, page)
+        if connected is None:
+            return {}
+        received, remaining = parsing.read_received_bytes(page), {}
+        for member in self._members:
+            latest = Traffic(status.leader, status.term, received.get(member.id, 0), self._scheduler.now())
+            known = self._traffic.get(member.id, latest)
+            is_unchanged = (known.leader, known.term, known.received) == (latest.leader, latest.term, latest.received)
+            self._traffic[member.id] = traffic = known if is_unchanged else latest
+            is_connected = member.id in connected or status.raft_state(member.id) != "StateProbe"
+            period = SILENCE_PERIOD if is_connected else DISCONNECTED_SILENCE_PERIOD
+            remaining[member.id] = round(period - max(0.0, asked_at - traffic.since), 3)
+        return remaining
