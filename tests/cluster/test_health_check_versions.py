@@ -9,7 +9,7 @@ import pytest
 from memberflow.etcd.client import EtcdClient
 from memberflow.membership.etcd import ConnectionConfig
 from support.checks.write_load import WriteLoad
-from support.faults.disks import diverge, hung_disk
+from support.faults.disks import defragmenting, diverge, hung_disk
 from support.harness.auth import PASSWORD, credentials, enable_auth
 from support.harness.core import follower
 from support.harness.etcd_versions import latest_binary
@@ -24,6 +24,8 @@ def test_health_check_finds_diverged_and_stalled_voter(harness, tmp_path, minor)
     odd_id = cluster.id_of(odd)
     with WriteLoad(cluster):
         assert not any(etcd.with_health(etcd.check_status()).health.revision_conflicts for _ in range(20))
+    with defragmenting(cluster, odd):
+        assert etcd.check_status().blocked == {odd_id: True}
     diverge(cluster, odd)
     enable_auth(cluster)
     etcd = EtcdClient(ConnectionConfig(urls, username="root", password_file=password_file))

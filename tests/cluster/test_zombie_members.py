@@ -6,9 +6,12 @@ import json
 import re
 import subprocess
 
-from support.harness.core import eventually
+from memberflow.membership.reasons.failures import Failure
+from support.checks.member_states import assert_refused
+from support.harness.core import eventually, follower
 from support.harness.etcd_tools import tool
 from support.harness.etcd_versions import etcd_3_5_1, latest_binary, patch_version
+from support.harness.relay import Fault
 
 ZOMBIE_ID = "abcdef0123456789"
 ZOMBIE_RECORD = {
@@ -56,6 +59,24 @@ def test_zombie_is_not_counted_as_voter_and_cannot_be_removed(harness):
     result = cluster.remove(ZOMBIE_ID, "--force").wait()
     assert (result.code, result.json["outcome"]) == (5, "refused"), result
     assert "etcd would crash" in result.json["hint"]
+    assert cluster.changes() == []
+
+
+def test_zombie_is_neither_counted_nor_removed_without_http(harness):
+    """Only `/debug/vars` tells a zombie from a dead voter."""
+    cluster = harness.cluster(binary=latest_binary("3.6"), stable=False)
+    cluster.inject(*(Fault(f"GET {path}", "refuse", times=None) for path in ("/debug/vars", "/metrics")))
+    for member in cluster.members:
+        plant_zombie(member)
+    assert_refused(cluster.remove(follower(cluster).name).wait(), Failure.TOO_FEW_VOTERS)
+
+    assert_refused(cluster.remove(ZOMBIE_ID, "--dry-run").wait(), Failure.QUORUM_AT_RISK)
+    leader = cluster.leader()
+    # The leader misses one request as the change starts.
+    cluster.relays[leader.name].inject(Fault("Status", "delay", seconds=7))
+    result = cluster.remove(ZOMBIE_ID).wait()
+    assert_refused(result, Failure.QUORUM_AT_RISK)
+    assert "may be a zombie" in result.json["reason"]
     assert cluster.changes() == []
 
 

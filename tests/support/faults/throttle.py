@@ -11,13 +11,17 @@ from memberflow.local.processes import free_port
 
 
 class Throttle:
-    """Forwards `port` to `upstream`, limiting traffic toward the upstream to `rate` bytes per second."""
+    """
+    Forwards `port` to `upstream`, limiting each connection to `rate` bytes per second in either direction.
 
-    def __init__(self, upstream: int, rate: int) -> None:
-        self.port = free_port()
+    With `host`, it listens on that address and on the upstream's own port number.
+    """
+
+    def __init__(self, upstream: int, rate: int, host: str = "") -> None:
+        self.port = upstream if host else free_port()
         self._upstream = upstream
-        self._rate = rate
-        self._listener = socket.create_server(("127.0.0.1", self.port))
+        self.rate = rate
+        self._listener = socket.create_server((host or "127.0.0.1", self.port))
         Thread(target=self._accept, daemon=True).start()
 
     @property
@@ -37,18 +41,16 @@ class Throttle:
 
     def _relay(self, client: socket.socket) -> None:
         with client, suppress(OSError), socket.create_connection(("127.0.0.1", self._upstream)) as server:
-            back = Thread(target=_pump, args=(server, client, None), daemon=True)
+            back = Thread(target=self._pump, args=(server, client), daemon=True)
             back.start()
-            _pump(client, server, self._rate)
+            self._pump(client, server)
             back.join()
 
-
-def _pump(source: socket.socket, target: socket.socket, rate: int | None) -> None:
-    with suppress(OSError):
-        while data := source.recv(16384):
-            target.sendall(data)
-            if rate:
-                time.sleep(len(data) / rate)
-    for end in (source, target):
+    def _pump(self, source: socket.socket, target: socket.socket) -> None:
         with suppress(OSError):
-            end.shutdown(socket.SHUT_RDWR)
+            while data := source.recv(16384):
+                target.sendall(data)
+                time.sleep(len(data) / self.rate)
+        for end in (source, target):
+            with suppress(OSError):
+                end.shutdown(socket.SHUT_RDWR)

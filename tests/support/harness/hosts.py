@@ -5,8 +5,10 @@ from __future__ import annotations
 import shlex
 import socket
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
+
+from support.faults.throttle import Throttle
 
 # Nothing listens on this address, so connections are refused immediately.
 _REFUSING_ADDRESS = "127.255.255.1"
@@ -61,6 +63,12 @@ class Hosts:
             socket.create_connection((_BLACKHOLE_ADDRESS, port)),
         ):
             yield
+
+    @contextmanager
+    def throttled(self, ports: list[int], rate: int) -> Iterator[list[Throttle]]:
+        """Let blocked connections to `ports` through at `rate` bytes per second, until the block exits."""
+        with ExitStack() as stack:
+            yield [stack.enter_context(closing(Throttle(port, rate, self._partition_address))) for port in ports]
 
     def cut_both_ways(self, one: str, *others: str) -> None:
         self.cut(*((one, other) for other in others), *((other, one) for other in others))

@@ -1,0 +1,76 @@
+"""Members whose database is blocked. They acknowledge entries, and stop doing so at the next membership change."""
+
+from __future__ import annotations
+
+import re
+import shlex
+import subprocess
+from contextlib import ExitStack
+
+from memberflow.membership.reasons.codes import Code
+from support.checks.member_states import states_in, status_json, warning
+from support.faults.disks import defragmenting, hung_disk
+from support.harness.core import eventually, follower
+from support.harness.relay import Fault
+
+
+def assert_replaced(replacement) -> None:
+    replacement.start_member()
+    result = replacement.wait()
+    assert (result.code, result.json["outcome"]) == (0, "replaced"), result
+
+
+def applied(cluster) -> list[str]:
+    return [request.method for request in cluster.changes() if request.code == "OK"]
+
+
+def test_replacement_of_dead_voter_waits_for_defragmentation(harness):
+    cluster = harness.cluster(fresh=True)
+    leader = cluster.leader()
+    dead, busy = (m for m in cluster.members if m is not leader)
+    new = cluster.new_member()
+    with defragmenting(cluster, busy):
+        status = status_json(harness, cluster)
+        assert (states_in(status)[busy.name], status["failure_tolerance"]) == ("stalled", 0)
+        assert "replace" not in warning(status, Code.MEMBER_STALLED)["hint"]
+        plan = cluster.replace(busy.name, new, "--dry-run").wait()
+        assert [c["reason"].split(",")[0] for c in plan.json["checks"] if c["name"] == "order"] == ["add-first"], plan
+
+        dead.kill()
+        replacement, workflow_id = cluster.replace(dead.name, new), cluster.workflow_id(new, "replace")
+        eventually(lambda: Code.MEMBER_STALLED in harness.wait_codes(workflow_id) or cluster.changes(), "the wait", 60)
+        assert (cluster.changes(), cluster.accepts_writes()) == ([], True)
+        assert f"{busy.name} is stalled (its database is blocked by a defragmentation)" in harness.waiting_for(
+            workflow_id
+        )
+    assert_replaced(replacement)
+
+
+def test_wait_for_blocked_leader_names_a_command_that_ends_it(harness):
+    cluster = harness.cluster(fresh=True)
+    leader, new = cluster.leader(), cluster.new_member()
+    with defragmenting(cluster, leader):
+        replacement, workflow_id = cluster.replace(leader.name, new), cluster.workflow_id(new, "replace")
+        harness.wait_for_code(workflow_id, Code.LEADER_UNRESPONSIVE)
+        message = harness.view(workflow_id)["waiting_for"]
+        assert "its database is blocked" in message
+        subprocess.run(shlex.split(re.search(r"`(curl .*?)`", message)[1]), check=True, timeout=30)
+        assert_replaced(replacement)
+    assert applied(cluster) == ["MemberAdd", "MemberPromote", "MemberRemove"]
+
+
+def test_order_is_chosen_again_if_old_member_recovers_after_preflight(harness):
+    cluster = harness.cluster(fresh=True)
+    old, new = follower(cluster), cluster.new_member()
+    workflow_id = cluster.workflow_id(new, "replace")
+    with ExitStack() as fault:
+        fault.enter_context(hung_disk(old))
+
+        def recover_after_preflight() -> None:
+            if harness.executions.view_field(workflow_id, "remove_first"):
+                fault.close()
+
+        cluster.relays[old.name].inject(Fault("Status", "pass", times=None, on_request=recover_after_preflight))
+        assert_replaced(cluster.replace(old.name, new))
+    assert cluster.unused_faults() == []
+    assert applied(cluster) == ["MemberAdd", "MemberPromote", "MemberRemove"]

@@ -1,0 +1,123 @@
+"""A member that the worker cannot see is not down, and a check that could not run has not passed."""
+
+from __future__ import annotations
+
+from contextlib import closing
+from itertools import cycle
+from threading import Timer
+
+import grpc
+import pytest
+
+from memberflow.etcd.client import EtcdClient
+from memberflow.etcd.stubs import rpc_pb2
+from memberflow.local.processes import free_port
+from memberflow.membership.etcd import ConnectionConfig
+from memberflow.membership.reasons.failures import Failure
+from support.checks.member_states import assert_refused, states, states_in, status_json
+from support.harness.core import eventually, follower
+from support.harness.relay import Fault, Relay
+
+
+def add_learner(cluster, member) -> None:
+    with closing(cluster.client(cluster.leader())) as client:
+        client.clusterstub.MemberAdd(rpc_pb2.MemberAddRequest(peerURLs=[member.peer_url], isLearner=True), timeout=5)
+
+
+def test_change_that_starts_under_frozen_leader_gets_the_dry_runs_refusal(harness):
+    """The leader stays in office, and its relay drops the `Status` requests that it would otherwise serve late."""
+    cluster = harness.cluster(5, flags=("--election-timeout=10000",))
+    add_learner(cluster, cluster.new_member())
+    leader, old, new = cluster.leader(), follower(cluster), cluster.new_member()
+    options = ("--order", "remove-first")
+    assert_refused(cluster.replace(old.name, new, *options, "--dry-run").wait(), Failure.SUCCESSOR_BLOCKED)
+    cluster.relays[leader.name].inject(Fault("Status", "delay", times=2, seconds=7))
+    leader.freeze()
+    Timer(7, leader.thaw).start()
+    replacement = cluster.replace(old.name, new, *options)
+    eventually(lambda: cluster.changes() or not replacement.command.is_running(), "a verdict", 90)
+    assert cluster.changes() == []
+    assert_refused(replacement.wait(), Failure.SUCCESSOR_BLOCKED)
+
+
+@pytest.mark.parametrize("source", ["log", "snapshot"])
+def test_voter_that_catches_up_over_slow_link_is_neither_down_nor_counted(harness, source):
+    flags = ("--snapshot-count=10", "--snapshot-catchup-entries=10") if source == "snapshot" else ()
+    cluster = harness.cluster(hosts=True, flags=flags, stable=False)
+    leader, slow = cluster.leader(), follower(cluster)
+    slow_id = cluster.id_of(slow)
+    slow.kill()
+    cluster.hosts.cut_both_ways(slow.name, *(m.name for m in cluster.members if m is not slow))
+    cluster.fill(20, size=20_000)
+    harness.wait_until_stable(cluster)  # by now the members have read their hosts files again
+    with cluster.hosts.throttled([m.peer_port for m in cluster.members], 150_000) as throttles:
+        behind = cluster.progress()[slow_id].match
+        slow.start()
+
+        def is_catching_up() -> bool:
+            progress = cluster.progress()[slow_id]
+            return progress.state == "StateSnapshot" if source == "snapshot" else progress.match > behind
+
+        eventually(is_catching_up, f"the transfer of the {source}", 60)
+        for _ in range(2):
+            status = status_json(harness, cluster)
+            assert (states_in(status)[slow.name], status["failure_tolerance"]) == ("unknown", 0)
+        replacement = cluster.replace(slow.name, cluster.new_member(), "--only-if-down")
+        assert_refused(replacement.wait(60), Failure.MEMBER_NOT_DOWN)
+        assert (cluster.changes(), cluster.leader()) == ([], leader)
+        for throttle in throttles:
+            throttle.rate = 10**9
+        eventually(lambda: states(harness, cluster)[slow.name] == "healthy", "the voter to catch up", 60)
+
+
+def test_running_voter_is_unknown_if_leader_stops_serving_its_progress(harness):
+    cluster = harness.cluster()
+    hidden, relay = follower(cluster), cluster.relays[cluster.leader().name]
+    cluster.hide(hidden)
+    assert states(harness, cluster)[hidden.name] == "up (via leader)"
+    # The first read of /debug/vars precedes the commit, and the polls for the acknowledgement follow it.
+    lose_polls = Fault("GET /debug/vars", "refuse", times=None)
+    relay.inject(Fault("Alarm", "pass", on_request=lambda: relay.inject(lose_polls)))
+    assert states(harness, cluster)[hidden.name] == "unknown"
+    assert lose_polls.hits
+
+
+def test_silent_voter_is_down_beside_silent_learner(harness):
+    cluster = harness.cluster(fresh=True)
+    voter, learner = follower(cluster), cluster.new_member()
+    join = cluster.join(learner, "--hold-before", "promote")
+    join.start_member()
+    eventually(lambda: harness.held(cluster.workflow_id(learner)), "the learner to catch up")
+    learner.freeze()
+    voter.freeze()
+    assert states(harness, cluster)[voter.name] == "down"
+
+
+class RoundRobinProxy(Relay):
+    """Sends each gRPC request to the next member, as an HTTP/2 load balancer does."""
+
+    def __init__(self, ports: list[int]) -> None:
+        super().__init__(free_port(), ports[0])
+        self.channels = [grpc.insecure_channel(f"127.0.0.1:{port}") for port in ports]
+        self._next_channel = cycle(self.channels)
+
+    def handle_unary(self, path, request, context):
+        try:
+            return next(self._next_channel).unary_unary(path)(request, timeout=context.time_remaining())
+        except grpc.RpcError as error:
+            return context.abort(error.code(), error.details())
+
+
+def test_members_are_read_at_their_own_urls_behind_a_balancing_proxy(harness):
+    cluster = harness.cluster(fresh=True)
+    proxy = RoundRobinProxy([m.client_port for m in cluster.members])
+    proxy.start()
+    cluster.cleanups += [proxy.stop, *(channel.close for channel in proxy.channels)]
+    cluster.endpoints_override = [f"http://127.0.0.1:{proxy.port}"]
+    cluster.single_use = True
+    etcd = EtcdClient(ConnectionConfig(tuple(cluster.endpoints())))
+    for _ in range(6):
+        assert len(etcd.with_health(etcd.check_status()).revisions) == 3
+    join = cluster.join(cluster.new_member())
+    join.start_member()
+    assert join.wait().json["outcome"] == "promoted"

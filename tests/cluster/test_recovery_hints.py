@@ -1,0 +1,51 @@
+"""After a disaster, the warnings name what is wrong, and following their hints repairs the cluster."""
+
+from __future__ import annotations
+
+import re
+import shlex
+import subprocess
+
+from memberflow.membership.reasons.codes import Code
+from support.checks.member_states import states, status_json, warning
+from support.faults.disks import diverge, make_leader
+from support.harness.core import eventually
+from support.harness.etcd_tools import tool
+
+
+def test_survivor_that_still_forces_a_new_cluster_is_reported(harness):
+    cluster = harness.cluster(1, flags=("--force-new-cluster",), stable=False)
+    [survivor], new = cluster.members, cluster.new_member()
+    join = cluster.join(new)
+    join.member_env()
+    assert Code.FORCE_NEW_CLUSTER in [w["code"] for w in harness.view(cluster.workflow_id(new))["warnings"]]
+    join.start_member()
+    assert join.wait().code == 0
+    make_leader(cluster, new)
+    assert survivor.name in warning(status_json(harness, cluster), Code.FORCE_NEW_CLUSTER)["message"]
+
+
+def test_hints_repair_a_corrupt_alarm_that_blames_the_majority(harness, tmp_path):
+    """The odd member is ahead, and etcd's alarm names a good one, as it does if the odd member is the leader."""
+    cluster = harness.cluster(fresh=True, stable=False)
+    good, other, odd = cluster.members
+    diverge(cluster, good, other)
+    cluster.set_alarm(cluster.id_of(good), "CORRUPT")
+    status, new = status_json(harness, cluster), cluster.new_member()
+    hint = warning(status, Code.VOTERS_DIVERGED)["hint"]
+    assert warning(status, Code.ALARM_ACTIVE)["hint"] == hint
+    assert cluster.remove(odd.name).wait().json["hint"] == hint
+    assert cluster.replace(odd.name, new).wait().json["hint"] == hint
+
+    snapshot, remove, disarm, join = (shlex.split(command) for command in re.findall(r"`(.*?)`", hint))
+    assert snapshot[1] == f"--endpoints={odd.advertised}"
+    subprocess.run([tool("etcdctl"), *snapshot[1:]], cwd=tmp_path, check=True, timeout=60)
+    assert harness.run(*remove[1:], timeout=90).code == 0
+    assert "etcdctl alarm disarm" in warning(status_json(harness, cluster), Code.ALARM_ACTIVE)["hint"]
+    subprocess.run([tool("etcdctl"), f"--endpoints={good.client_url}", *disarm[1:]], check=True, timeout=60)
+    assert join[:3] == ["memberflow", "join", cluster.name]
+    running = cluster.join(new)
+    running.start_member()
+    assert running.wait().code == 0
+    eventually(lambda: list(states(harness, cluster).values()) == ["healthy"] * 3, "three healthy voters")
+    assert cluster.accepts_writes()
