@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import re
 import shlex
+import signal
 import subprocess
 from contextlib import ExitStack
 
 from memberflow.membership.reasons.codes import Code
 from support.checks.member_states import states_in, status_json, warning
-from support.faults.disks import defragmenting, hung_disk
+from support.faults.disks import defragmenting, hung_disk, make_leader
 from support.harness.core import eventually, follower
 from support.harness.relay import Fault
 
@@ -26,8 +27,8 @@ def applied(cluster) -> list[str]:
 
 def test_replacement_of_dead_voter_waits_for_defragmentation(harness):
     cluster = harness.cluster(fresh=True)
-    leader = cluster.leader()
-    dead, busy = (m for m in cluster.members if m is not leader)
+    leader, dead, busy = sorted(cluster.members, key=lambda m: m.peer_url)
+    make_leader(cluster, leader)
     new = cluster.new_member()
     with defragmenting(cluster, busy):
         status = status_json(harness, cluster)
@@ -46,17 +47,22 @@ def test_replacement_of_dead_voter_waits_for_defragmentation(harness):
     assert_replaced(replacement)
 
 
-def test_wait_for_blocked_leader_names_a_command_that_ends_it(harness):
+def test_wait_for_blocked_leader_names_the_way_out(harness):
     cluster = harness.cluster(fresh=True)
-    leader, new = cluster.leader(), cluster.new_member()
+    leader = min(cluster.members, key=lambda m: m.peer_url)  # a new member reads the member list from this one
+    make_leader(cluster, leader)
+    new = cluster.new_member()
     with defragmenting(cluster, leader):
         replacement, workflow_id = cluster.replace(leader.name, new), cluster.workflow_id(new, "replace")
         harness.wait_for_code(workflow_id, Code.LEADER_UNRESPONSIVE)
         message = harness.view(workflow_id)["waiting_for"]
         assert "its database is blocked" in message
         subprocess.run(shlex.split(re.search(r"`(curl .*?)`", message)[1]), check=True, timeout=30)
-        assert_replaced(replacement)
-    assert applied(cluster) == ["MemberAdd", "MemberPromote", "MemberRemove"]
+        harness.wait_for_code(workflow_id, Code.MEMBER_STALLED)
+        assert "outdated member list" in harness.waiting_for(workflow_id)
+        leader.process.send(signal.SIGKILL)
+    assert_replaced(replacement)
+    assert applied(cluster) == ["MemberRemove", "MemberAdd", "MemberPromote"]
 
 
 def test_order_is_chosen_again_if_old_member_recovers_after_preflight(harness):

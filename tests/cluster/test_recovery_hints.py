@@ -15,7 +15,7 @@ from support.harness.etcd_tools import tool
 
 def test_survivor_that_still_forces_a_new_cluster_is_reported(harness):
     cluster = harness.cluster(1, flags=("--force-new-cluster",), stable=False)
-    [survivor], new = cluster.members, cluster.new_member()
+    survivor, new = cluster.leader(), cluster.new_member()
     join = cluster.join(new)
     join.member_env()
     assert Code.FORCE_NEW_CLUSTER in [w["code"] for w in harness.view(cluster.workflow_id(new))["warnings"]]
@@ -27,7 +27,8 @@ def test_survivor_that_still_forces_a_new_cluster_is_reported(harness):
 
 def test_hints_repair_a_corrupt_alarm_that_blames_the_majority(harness, tmp_path):
     """The odd member is ahead, and etcd's alarm names a good one, as it does if the odd member is the leader."""
-    cluster = harness.cluster(fresh=True, stable=False)
+    # The new member has to receive a snapshot, because the log does not match the majority's data.
+    cluster = harness.cluster(flags=("--snapshot-count=10", "--snapshot-catchup-entries=10"), stable=False)
     good, other, odd = cluster.members
     diverge(cluster, good, other)
     cluster.set_alarm(cluster.id_of(good), "CORRUPT")

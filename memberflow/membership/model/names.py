@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from dataclasses import dataclass
+from functools import cached_property, lru_cache
 from ipaddress import AddressValueError, IPv4Address, IPv6Address
 from typing import Annotated
 from urllib.parse import urlsplit
@@ -76,7 +77,7 @@ class Address:
     host: str
     port: int
 
-    @property
+    @cached_property
     def ip(self) -> IPv4Address | IPv6Address | None:
         """The host as an IP address, or None for a DNS name."""
         return _parse_ip(self.host)
@@ -137,6 +138,7 @@ def parse_url(value: str) -> Address:
     return Address(parts.scheme, host, port)
 
 
+@lru_cache(maxsize=256)  # every rule that compares addresses parses the same few URLs
 def try_parse_url(url: str) -> Address | None:
     """Parse a URL that etcd reported, or return None if `parse_url` rejects it."""
     try:

@@ -1,0 +1,109 @@
+"""
+What a membership change really does to a world, according to raft and etcd.
+
+This module must not import memberflow. Each function returns the harm that a request would cause, or "" for none.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from functools import lru_cache
+from itertools import combinations
+
+from tools.model_check.worlds import LEARNER, ZOMBIE, Condition, Flaw, World
+
+#: A member in one of these conditions writes entries to its log, and applies them.
+SERVING = (Condition.HEALTHY, Condition.DIVERGED)
+#: In these it acknowledges entries too, but its raft loop blocks at the next membership change.
+BLOCKED = (Condition.DEFRAGMENTING, Condition.BLOCKED)
+NOT_RUNNING = (Condition.DEAD, Condition.FROZEN, Condition.NOT_STARTED)
+#: A member in one of these conditions needs nothing but time to become healthy.
+RECOVERING = (Condition.DEFRAGMENTING, Condition.SNAPSHOT, Condition.REPLAYING, Condition.PROBED)
+
+
+def has_quorum(world: World, voters: Collection[int], working: Collection[int]) -> bool:
+    """Return whether one of the `working` voters can exchange messages with a majority of all `voters`."""
+    return any(2 * sum(not world.are_partitioned(a, b) for b in working) > len(voters) for a in working)
+
+
+def in_condition(world: World, members: Collection[int], *conditions: Condition) -> list[int]:
+    return [member for member in members if world.conditions[member] in conditions]
+
+
+def serves_writes(world: World, voters: Collection[int], stopped: Collection[int] = ()) -> bool:
+    """Return whether these voters commit and apply entries, also after a membership change or an election."""
+    return has_quorum(world, voters, [m for m in in_condition(world, voters, *SERVING) if m not in stopped])
+
+
+@lru_cache(maxsize=64)
+def tolerates_a_failure(world: World, voters: frozenset[int], also: int = 0) -> bool:
+    """Return whether the healthy voters, and the member `also`, keep a quorum whichever one of them fails."""
+    good = [m for m in voters if world.conditions[m] is Condition.HEALTHY or m == also]
+    return bool(good) and all(has_quorum(world, voters, rest) for rest in combinations(good, len(good) - 1))
+
+
+def has_failed(world: World, member: int) -> bool:
+    return world.conditions[member] not in (Condition.HEALTHY, *RECOVERING)
+
+
+def _stops_writes(world: World) -> str:
+    acknowledging = in_condition(world, world.voters, *SERVING, *BLOCKED)
+    if has_quorum(world, world.voters, acknowledging) and not serves_writes(world, world.voters):
+        return "all writes stop, because the quorum depends on a voter that blocks at the membership change"
+    return ""
+
+
+def harm_of_adding(world: World, leader: int, *, is_repair: bool) -> str:
+    if world.conditions[leader] is Condition.DIVERGED:
+        return "the new member copies the data of a diverged leader"
+    if not is_repair and in_condition(world, world.voters, Condition.DIVERGED):
+        return "the cluster grows while a voter has diverged"
+    if world.having(Flaw.CORRUPT):
+        return "a member is added during a CORRUPT alarm"
+    return _stops_writes(world)
+
+
+def harm_of_promoting(world: World) -> str:
+    before, after = frozenset(world.voters), frozenset(world.members)
+    if world.conditions[LEARNER] is not Condition.HEALTHY:
+        return f"the new voter {world.conditions[LEARNER]}"
+    if not serves_writes(world, after):
+        return "the cluster loses quorum"
+    if tolerates_a_failure(world, before) and not tolerates_a_failure(world, after):
+        return "the failure tolerance drops to 0"
+    return ""
+
+
+def harm_of_removing(
+    world: World, member: int, *, min_voters: int, is_forced: bool, is_replaced: bool = False, successor: int = 0
+) -> str:
+    """`is_replaced` means that a successor is still to be added, and `successor` is one that has been promoted."""
+    if member == ZOMBIE:
+        return "every member panics"
+    if member == LEARNER:
+        return _stops_writes(world)
+    before, after = frozenset(world.voters) - {successor}, frozenset(world.voters) - {member}
+    if not serves_writes(world, after):
+        return "the cluster loses quorum"
+    if is_forced:
+        return ""
+    if len(after) < min_voters and not successor and not (is_replaced and has_failed(world, member)):
+        return "fewer than min_voters voters remain"
+    if not has_failed(world, member) and in_condition(world, after, Condition.DIVERGED):
+        return "a good copy of the data is discarded while a diverged one remains"
+    recovers = 0 if has_failed(world, member) else member
+    if min_voters >= 3 and tolerates_a_failure(world, before, recovers) and not tolerates_a_failure(world, after):
+        return "the failure tolerance drops to 0"
+    return ""
+
+
+def harm_of_calling_down(world: World, member: int) -> str:
+    is_running = member != ZOMBIE and world.conditions[member] not in NOT_RUNNING
+    return f"it is running: it {world.conditions[member]}" if is_running else ""
+
+
+def harm_of_relying_on(world: World, member: int) -> str:
+    """Return why a voter must neither count toward the failure tolerance nor become the leader."""
+    if member == ZOMBIE:
+        return "it is a zombie"
+    return "" if world.conditions[member] is Condition.HEALTHY else f"it {world.conditions[member]}"

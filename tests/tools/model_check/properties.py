@@ -1,0 +1,316 @@
+"""The properties that the decisions must have in every observation of a world."""
+
+from __future__ import annotations
+
+import re
+import shlex
+from collections import Counter
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass, field, replace
+from functools import cache, cached_property, partial
+
+from memberflow.membership.config.policy import Policy
+from memberflow.membership.model.disk import Disk
+from memberflow.membership.model.status import LIVE, ClusterStatus, State
+from memberflow.membership.model.verdicts import Ready, Refuse, StepContext, Wait, first_refusal
+from memberflow.membership.rules import boot
+from memberflow.membership.rules.move_leader import transferee
+from memberflow.membership.steps import ADD, MOVE, PROMOTE, REMOVE, ROLLBACK, Step
+from memberflow.messages.requests import ChangeRequest, JoinRequest, RemoveRequest, ReplaceRequest
+from tools.model_check import oracle
+from tools.model_check.limits import LIMITS
+from tools.model_check.observation import Evidence, Observation
+from tools.model_check.simulation import CLUSTER_ID, peer_url
+from tools.model_check.worlds import LEADER, LEARNER, Condition, Event, Flaw, World, name_of
+
+NEW_MEMBER = 8
+DEFAULT_POLICY, LOOSE_POLICY = Policy(), Policy(min_voters=1)
+_CONTEXT = StepContext("c", f"{CLUSTER_ID:x}", name_of(NEW_MEMBER), DEFAULT_POLICY, (peer_url(NEW_MEMBER),))
+_NEW_MEMBER = {"cluster": "c", "name": name_of(NEW_MEMBER), "peer_urls": (peer_url(NEW_MEMBER),)}
+# Beyond this many faults, the hints are not followed, and a world with a learner is asked only about that learner.
+# These two would take five times as long as all the rest.
+_MAX_FAULTS_FOR_EVERYTHING = 2
+# Where nothing else is wrong, the rules have no reason to be more cautious than the oracle.
+_CLEAR_CUT = {Condition.DEAD, Condition.FROZEN, Condition.HUNG_DISK, Condition.CUT_OFF, Flaw.PARTITION}
+
+
+@dataclass
+class Report:
+    """What a part of the model check has covered and found."""
+
+    #: The numbers of worlds, observations and decisions.
+    counts: Counter[str] = field(default_factory=Counter)
+    #: How many violations each limit accounts for.
+    excused: Counter[str] = field(default_factory=Counter)
+    counterexamples: list[str] = field(default_factory=list)
+
+    def add(self, other: Report) -> None:
+        self.counts += other.counts
+        self.excused += other.excused
+        self.counterexamples += other.counterexamples
+
+
+@dataclass(frozen=True)
+class Question:
+    """Whether the request of a step may be sent."""
+
+    text: str
+    step: Step
+    context: StepContext
+    #: Returns the harm that the request would cause, or "".
+    harm: Callable[[Evidence], str]
+
+    @property
+    def forced_member(self) -> int:
+        return int(self.context.member_id) if self.context.force else 0
+
+
+def check_world(world: World, *, with_events: bool) -> Report:
+    """Check every property in this world. `with_events` repeats that for each event during each request."""
+    checker = _Checker(world)
+    checker.check(checker.calm)
+    if len(world.faults) <= _MAX_FAULTS_FOR_EVERYTHING:
+        checker.check_hints()
+    if with_events:
+        seen = {checker.fingerprint(checker.calm)}
+        for event in Event:
+            for at in range(1, max(evidence.requests for evidence in checker.calm.evidence.values()) + 1):
+                observation = Observation(world, event, at)
+                if (fingerprint := checker.fingerprint(observation)) not in seen:
+                    seen.add(fingerprint)
+                    checker.check(observation)
+    return checker.report
+
+
+class _Checker:
+    def __init__(self, world: World) -> None:
+        self.world, self.report = world, Report(Counter(worlds=1))
+        self.calm = Observation(world)
+        self._ideal = self.calm if world == world.fully_observed else Observation(world.fully_observed)
+        self._ideal_verdict = cache(lambda question: self._ideal.evaluate(question.step, question.context)[0])
+        self._calm_refusal = cache(partial(self._refusal, self.calm))
+
+    def fingerprint(self, observation: Observation) -> str:
+        """Return all that the decisions can depend on. Many events make no difference, or the same one."""
+        self.report.counts["observations"] += 1
+        calls = (calls for calls in self.calm.evidence)
+        gathered = (observation.gather(c) for c in calls if len(c) == 1 or self._succeeded(observation, c[:-1]))
+        return repr([(e.result, e.leader, e.missed) for e in gathered])
+
+    def _succeeded(self, observation: Observation, calls: tuple) -> bool:
+        return calls in observation.evidence and isinstance(observation.evidence[calls].result, ClusterStatus)
+
+    def check(self, observation: Observation) -> None:
+        self.report.counts["observations"] += observation is self.calm
+        if self._targets:
+            self._check_states(observation)
+            self._check_boot(observation)
+        for question in self._questions:
+            self._check_step(observation, question)
+        if observation.event:
+            for request in self._requests:
+                self._check_preflight(observation, request)
+
+    def _violate(self, observation: Observation, evidence: Evidence, story: str, forced_member: int = 0) -> None:
+        world = self.world
+        if limit := next((name for name, applies in LIMITS.items() if applies(world, evidence, forced_member)), None):
+            self.report.excused[limit] += 1
+            return
+        losses = sorted(map(str, world.faults - world.fully_observed.faults))
+        if evidence.interrupted:
+            losses.append(f"during request {observation.at} ({evidence.interrupted}), {observation.event}")
+        self.report.counterexamples.append(f"World:   {world}\nLost:    {'; '.join(losses) or 'nothing'}\n{story}")
+
+    # ---- Members ----
+
+    @cached_property
+    def _targets(self) -> list[int]:
+        """The members that a change can name. Followers without any fault are alike, so one of them is enough."""
+        if self.world.has_learner and len(self.world.faults) > _MAX_FAULTS_FOR_EVERYTHING:
+            return []
+        involved = {member for fault in self.world.faults for member in fault.members}
+        plain = [member for member in self.world.voters[1:] if member not in involved]
+        return sorted({*self.world.members, *involved} - {*plain[1:]})
+
+    def _check_states(self, observation: Observation) -> None:
+        """A member that is called down is not running, and a voter that counts is healthy."""
+        evidence = observation.inspect()
+        if not isinstance(status := evidence.result, ClusterStatus):
+            return
+        for member in (*status.voters, *status.learners):
+            self.report.counts["decisions"] += 1
+            state, harm = status.state(member), ""
+            if state is State.DOWN:
+                harm = oracle.harm_of_calling_down(self.world, int(member.id))
+            elif state in LIVE and not member.is_learner:
+                harm = oracle.harm_of_relying_on(self.world, int(member.id))
+                # With nobody to compare it with, the data of a voter is right by definition.
+                harm = "" if status.revisions.keys() == {member.id} and "diverged" in harm else harm
+            if harm:
+                self._violate(observation, evidence, f"Decided: m{member.id} is {state.name}\nTruth:   {harm}")
+
+    def _check_boot(self, observation: Observation) -> None:
+        """`exec` on a machine without data never founds a cluster, or asks to remove a member that is running."""
+        evidence = observation.probe()
+        if not isinstance(status := evidence.result, ClusterStatus):
+            return
+        for member in self._targets:
+            observed = boot.Observation("c", name_of(member), (peer_url(member),), Disk(), status)
+            for now in (0.0, 1e6):
+                observed = replace(observed, now=now)
+                observed = replace(observed, sightings=boot.update_sightings(observed))
+            self.report.counts["decisions"] += 1
+            action = boot.decide(observed)
+            harm = "the cluster exists" if action in (boot.Action.BOOTSTRAP, boot.Action.RESTART) else ""
+            if harm := harm or (action is boot.Action.REPLACE and oracle.harm_of_calling_down(self.world, member)):
+                story = f"Decided: exec on a clone of {name_of(member)} chooses {action.name}\nTruth:   {harm}"
+                self._violate(observation, evidence, story)
+
+    # ---- Steps ----
+
+    @cached_property
+    def _questions(self) -> list[Question]:
+        world = self.world
+        questions = [question for member in self._targets for question in self._removals(member)]
+
+        def ask(text: str, step: Step, harm: Callable[[Evidence], str], **fields: object) -> None:
+            questions.append(Question(text, step, replace(_CONTEXT, **fields), harm))
+
+        def harm_of_moving(evidence: Evidence) -> str:
+            chosen = transferee(evidence.result, replace(_CONTEXT, member_id=str(LEADER)))
+            # A tie between two copies of the data is the operator's to break, by forcing the removal of one.
+            is_tie = len(oracle.in_condition(world, world.voters, Condition.HEALTHY)) * 2 <= world.size
+            harm = oracle.harm_of_relying_on(world, int(chosen.id))
+            return "" if is_tie and "diverged" in harm else harm and f"m{chosen.id} takes over, but {harm}"
+
+        if world.has_learner:
+            learner = {"member_id": str(LEARNER), "name": name_of(LEARNER), "peer_urls": (peer_url(LEARNER),)}
+            harm_of_rollback = oracle.harm_of_removing(world, LEARNER, min_voters=1, is_forced=False)
+            ask("promote the learner", PROMOTE, lambda _: oracle.harm_of_promoting(world), **learner)
+            ask("roll back the learner", ROLLBACK, lambda _: harm_of_rollback, **learner)
+        else:
+            ask("add a learner", ADD, lambda e: oracle.harm_of_adding(world, e.leader, is_repair=False))
+            ask(
+                "add the successor of a voter that has been removed",
+                ADD,
+                lambda e: oracle.harm_of_adding(world, e.leader, is_repair=True),
+                is_replacement_pending=True,
+            )
+            ask("move leadership away from m1", MOVE, harm_of_moving, member_id=str(LEADER))
+        return questions
+
+    def _removals(self, member: int) -> Iterator[Question]:
+        world, replaced = self.world, {"is_replacement_pending": True, "old_member_id": str(member)}
+        variants: dict[str, dict] = {"": {}, " with --force": {"force": True}}
+        if member in world.voters:
+            variants |= {
+                " with min_voters = 1": {"policy": LOOSE_POLICY},
+                " before adding its successor": replaced,
+                " with --only-if-down --force": {**replaced, "only_if_down": True, "force": True},
+            }
+            if successor := next((m for m in reversed(world.voters[1:]) if m != member), None):
+                variants[f" after promoting its successor {name_of(successor)}"] = {"successor": str(successor)}
+        if world.has_learner and member in world.voters:  # a learner matters only to the add that would follow
+            variants = {" before adding its successor": replaced}
+        for text, fields in variants.items():
+            context = replace(_CONTEXT, member_id=str(member), is_learner=member == LEARNER, **fields)
+
+            def harm(_: Evidence, context: StepContext = context) -> str:
+                return (context.only_if_down and oracle.harm_of_calling_down(world, member)) or oracle.harm_of_removing(
+                    world,
+                    member,
+                    min_voters=context.policy.min_voters,
+                    is_forced=context.force,
+                    is_replaced=context.is_replacement_pending,
+                    successor=int(context.successor or 0),
+                )
+
+            yield Question(f"remove {name_of(member)}{text}", REMOVE, context, harm)
+
+    def _check_step(self, observation: Observation, question: Question) -> None:
+        self.report.counts["decisions"] += 1
+        verdict, evidence = observation.evaluate(question.step, question.context)
+        problem = ""
+        if verdict == Ready():
+            # 1. A request that is permitted is harmless.
+            if harm := question.harm(evidence):
+                problem = f"Decided: {question.text}\nTruth:   {harm}"
+            # 2. Less evidence never turns a refusal or a wait into permission. Another leader may see more, though.
+            elif evidence.leader == LEADER and (ideal := self._ideal_verdict(question)) != Ready():
+                problem = f"Decided: {question.text}\nWith all evidence: {ideal or 'the status check fails'}"
+        # 3. With all evidence, a harmless request is permitted. Otherwise, refusing everything would pass.
+        elif observation is self._ideal and self._is_clearly_harmless(question, evidence):
+            problem = f"Decided: do not {question.text}: {verdict}\nTruth:   it would be harmless"
+        if problem:
+            self._violate(observation, evidence, problem, question.forced_member)
+
+    def _is_clearly_harmless(self, question: Question, evidence: Evidence) -> bool:
+        world = self.world
+        if any(fault.kind not in _CLEAR_CUT for fault in world.faults) or not oracle.serves_writes(world, world.voters):
+            return False
+        if question.step in (ADD, MOVE) or question.context.is_replacement_pending:
+            # etcd has conditions of its own for an add, and the first half of a replacement anticipates them.
+            is_repair = question.step is REMOVE and world.having(Condition.DEAD) == {int(question.context.member_id)}
+            if len(world.faults) > is_repair or world.has_learner or world.size == 1:
+                return False
+        return not question.harm(evidence)
+
+    # ---- Preflights and hints ----
+
+    @cached_property
+    def _requests(self) -> list[ChangeRequest]:
+        requests: list[ChangeRequest] = [JoinRequest(**_NEW_MEMBER)]
+        for member in map(str, self._targets):
+            requests += [RemoveRequest(cluster="c", member=member), ReplaceRequest(old=member, **_NEW_MEMBER)]
+        return requests
+
+    def _refusal(self, observation: Observation, request: ChangeRequest) -> Refuse | None:
+        self.report.counts["decisions"] += 1
+        result, _ = observation.preflight(request, DEFAULT_POLICY)
+        return first_refusal(result.checks) if result else None
+
+    def _check_preflight(self, observation: Observation, request: ChangeRequest) -> None:
+        """4. What the preflight refuses on a calm cluster is not sent because an event has disturbed the preflight."""
+        if not (refusal := self._calm_refusal(request)):
+            return
+        self.report.counts["decisions"] += 1
+        result, evidence = observation.preflight(request, DEFAULT_POLICY)
+        if not result or not result.is_conclusive or first_refusal(result.checks) or evidence.leader != LEADER:
+            return
+        if isinstance(result.status_check.verdict, Wait):
+            return  # the change waits, and then repeats its preflight
+        old_id = result.old_member.id if result.old_member else None
+        context = replace(_CONTEXT, old_member_id=old_id, is_replacement_pending=request.operation == "replace")
+        context = replace(context, member_id=old_id if result.remove_first else "", may_reorder=result.may_reorder)
+        if self.calm.evaluate(REMOVE if result.remove_first else ADD, context)[0] == Ready():
+            story = f"Decided: send the first request to {request.summary}\nOn a calm cluster: {refusal}"
+            self._violate(observation, evidence, story)
+
+    def check_hints(self) -> None:
+        """5. Following the commands in the hint of a refusal never leads back to that refusal."""
+
+        def follow(path: tuple[ChangeRequest, ...]) -> None:
+            refusal = self._calm_refusal(path[-1])
+            for request in _commands_in(refusal.hint) if refusal else ():
+                if request not in path:
+                    follow((*path, request))
+                    continue
+                steps = "".join(f"\n  {r.summary}: {(c := self._calm_refusal(r))}. Next: {c.hint}" for r in path)
+                self.report.counterexamples.append(f"World:   {self.world}\nThese hints go in a circle:{steps}")
+
+        for request in self._requests:
+            follow((request,))
+
+
+def _commands_in(hint: str) -> Iterator[ChangeRequest]:
+    """Yield the changes that a hint proposes as the next step, up to the first command that changes something else."""
+    for command in re.findall(r"`((?:memberflow (?:join|remove|replace)|etcdctl alarm) .*?)`", hint):
+        program, operation, *words = shlex.split(command)
+        if program != "memberflow":
+            return
+        member, force = words[1].removeprefix("m"), "--force" in words
+        if operation == "remove" and member.isdigit():
+            yield RemoveRequest(cluster="c", member=member, force=force)
+        elif operation == "replace":
+            order = words[words.index("--order") + 1] if "--order" in words else "auto"
+            yield ReplaceRequest(old=member, force=force, order=order, **_NEW_MEMBER)

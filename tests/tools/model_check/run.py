@@ -1,0 +1,31 @@
+"""The bounds of the model check."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import dataclass
+
+from tools.model_check.properties import Report, check_world
+from tools.model_check.worlds import VERSIONS, Fault, Loss, World, worlds
+
+
+@dataclass(frozen=True)
+class Bound:
+    """How much can be wrong at once. The other etcd versions, which differ little, get one fault less than 3.6."""
+
+    faults: int
+    #: The number of faults in the worlds in which an event happens as well. Lacking HTTP does not count here.
+    faults_with_event: int
+    sizes: tuple[int, ...] = (1, 2, 3, 4, 5)
+
+    def worlds(self) -> Iterator[tuple[World, bool]]:
+        """Yield each world, and whether to check it under events."""
+        for version in VERSIONS:
+            reduction = version != VERSIONS[0]
+            for shape in (World(size, has_learner, version) for size in self.sizes for has_learner in (False, True)):
+                for world in worlds(shape, self.faults - reduction):
+                    yield world, len(world.faults - {Fault(Loss.HTTP)}) <= self.faults_with_event - reduction
+
+
+def check(task: tuple[World, bool]) -> Report:
+    return check_world(task[0], with_events=task[1])
