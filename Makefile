@@ -7,7 +7,7 @@ STUBS := memberflow/etcd/stubs/kv.proto memberflow/etcd/stubs/rpc.proto
 # If this were set, every process that the tests start would recompile all modules.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: demo test install test-all test-python test-replay test-again test-deploy check format stubs histories screenshots reference bench chaos frozen versions scale dist sbom verify-pins clean
+.PHONY: demo test install test-all test-python test-replay test-again test-deploy model-check check format stubs histories screenshots reference bench chaos frozen versions scale dist sbom verify-pins clean
 
 demo: $(UV)
 	@$(RUN) memberflow demo $(if $(KEEP),--keep)
@@ -63,6 +63,11 @@ test-replay: $(UV)
 test-deploy: $(UV)
 	@$(FETCH)
 	CI=true $(PYTEST) tests/deploy
+
+# Check the rules against every small cluster with up to FAULTS simultaneous faults, and every way of losing evidence.
+FAULTS ?= 3
+model-check: $(UV)
+	@PYTHONPATH=tests $(RUN) python -m tools.model_check --faults $(FAULTS)
 
 # Re-run the tests that failed in the last run, serially.
 test-again: $(UV)

@@ -15,6 +15,7 @@ from memberflow.local.processes import free_port
 from memberflow.membership.etcd import ConnectionConfig
 from memberflow.membership.reasons.failures import Failure
 from support.checks.member_states import assert_refused, states, states_in, status_json
+from support.faults.slow_link import SNAPSHOT_FLAGS, catching_up
 from support.harness.core import eventually, follower
 from support.harness.relay import Fault, Relay
 
@@ -42,32 +43,15 @@ def test_change_that_starts_under_frozen_leader_gets_the_dry_runs_refusal(harnes
 
 @pytest.mark.parametrize("source", ["log", "snapshot"])
 def test_voter_that_catches_up_over_slow_link_is_neither_down_nor_counted(harness, source):
-    flags = ("--snapshot-count=10", "--snapshot-catchup-entries=10") if source == "snapshot" else ()
-    cluster = harness.cluster(hosts=True, flags=flags, stable=False)
-    leader, slow = cluster.leader(), follower(cluster)
-    slow_id = cluster.id_of(slow)
-    slow.kill()
-    cluster.hosts.cut_both_ways(slow.name, *(m.name for m in cluster.members if m is not slow))
-    cluster.fill(20, size=20_000)
-    harness.wait_until_stable(cluster)  # by now the members have read their hosts files again
-    with cluster.hosts.throttled([m.peer_port for m in cluster.members], 150_000) as throttles:
-        behind = cluster.progress()[slow_id].match
-        slow.start()
-
-        def is_catching_up() -> bool:
-            progress = cluster.progress()[slow_id]
-            return progress.state == "StateSnapshot" if source == "snapshot" else progress.match > behind
-
-        eventually(is_catching_up, f"the transfer of the {source}", 60)
+    cluster = harness.cluster(hosts=True, flags=SNAPSHOT_FLAGS if source == "snapshot" else (), stable=False)
+    slow = follower(cluster)
+    with catching_up(cluster, slow):
         for _ in range(2):
             status = status_json(harness, cluster)
             assert (states_in(status)[slow.name], status["failure_tolerance"]) == ("unknown", 0)
         replacement = cluster.replace(slow.name, cluster.new_member(), "--only-if-down")
         assert_refused(replacement.wait(60), Failure.MEMBER_NOT_DOWN)
-        assert (cluster.changes(), cluster.leader()) == ([], leader)
-        for throttle in throttles:
-            throttle.rate = 10**9
-        eventually(lambda: states(harness, cluster)[slow.name] == "healthy", "the voter to catch up", 60)
+    assert cluster.changes() == []
 
 
 def test_running_voter_is_unknown_if_leader_stops_serving_its_progress(harness):

@@ -29,9 +29,11 @@ class Throttle:
         return f"http://127.0.0.1:{self.port}"
 
     def close(self) -> None:
+        """Stop listening, and end each connection as soon as it carries anything."""
         with suppress(OSError):
             self._listener.shutdown(socket.SHUT_RDWR)
         self._listener.close()
+        self.rate = 0
 
     def _accept(self) -> None:
         with suppress(OSError):
@@ -48,9 +50,9 @@ class Throttle:
 
     def _pump(self, source: socket.socket, target: socket.socket) -> None:
         with suppress(OSError):
-            while data := source.recv(16384):
+            while (data := source.recv(16384)) and (rate := self.rate):
                 target.sendall(data)
-                time.sleep(len(data) / self.rate)
+                time.sleep(len(data) / rate)
         for end in (source, target):
             with suppress(OSError):
                 end.shutdown(socket.SHUT_RDWR)

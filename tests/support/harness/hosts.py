@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import shlex
 import socket
+import time
 from collections.abc import Iterator
 from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
@@ -14,6 +15,8 @@ from support.faults.throttle import Throttle
 _REFUSING_ADDRESS = "127.255.255.1"
 # Connections to this address hang, as they do behind a firewall that drops packets.
 _BLACKHOLE_ADDRESS = "127.255.255.2"
+# In seconds (`cacheMaxAge` in Go's net/hosts.go).
+_HOSTS_CACHE_TTL = 5.1
 
 
 class Hosts:
@@ -28,6 +31,7 @@ class Hosts:
         self._names: list[str] = []
         self._cut: set[tuple[str, str]] = set()
         self._partition_address = _REFUSING_ADDRESS
+        self._written_at = 0.0
 
     def url(self, name: str, port: int) -> str:
         """Return a member's peer URL."""
@@ -70,6 +74,10 @@ class Hosts:
         with ExitStack() as stack:
             yield [stack.enter_context(closing(Throttle(port, rate, self._partition_address))) for port in ports]
 
+    def wait_until_read(self) -> None:
+        """Wait until every running member resolves names by the current files. Nothing shows when that is."""
+        time.sleep(max(0.0, self._written_at + _HOSTS_CACHE_TTL - time.monotonic()))
+
     def cut_both_ways(self, one: str, *others: str) -> None:
         self.cut(*((one, other) for other in others), *((other, one) for other in others))
 
@@ -83,6 +91,7 @@ class Hosts:
 
     def _write(self) -> None:
         """Rewrite the bind-mounted files in place. Each member also has a `.new.test` name, which is never blocked."""
+        self._written_at = time.monotonic()
         for member in self._names:
             lines = [
                 f"{self._partition_address if (member, name) in self._cut else '127.0.0.1'} {name}.test"

@@ -42,10 +42,6 @@ def tolerates_a_failure(world: World, voters: frozenset[int], also: int = 0) -> 
     return bool(good) and all(has_quorum(world, voters, rest) for rest in combinations(good, len(good) - 1))
 
 
-def has_failed(world: World, member: int) -> bool:
-    return world.conditions[member] not in (Condition.HEALTHY, *RECOVERING)
-
-
 def _stops_writes(world: World) -> str:
     acknowledging = in_condition(world, world.voters, *SERVING, *BLOCKED)
     if has_quorum(world, world.voters, acknowledging) and not serves_writes(world, world.voters):
@@ -75,7 +71,14 @@ def harm_of_promoting(world: World) -> str:
 
 
 def harm_of_removing(
-    world: World, member: int, *, min_voters: int, is_forced: bool, is_replaced: bool = False, successor: int = 0
+    world: World,
+    leader: int,
+    member: int,
+    *,
+    min_voters: int,
+    is_forced: bool,
+    is_replaced: bool = False,
+    successor: int = 0,
 ) -> str:
     """`is_replaced` means that a successor is still to be added, and `successor` is one that has been promoted."""
     if member == ZOMBIE:
@@ -87,11 +90,14 @@ def harm_of_removing(
         return "the cluster loses quorum"
     if is_forced:
         return ""
-    if len(after) < min_voters and not successor and not (is_replaced and has_failed(world, member)):
+    has_failed = world.conditions[member] not in (Condition.HEALTHY, *RECOVERING) or world.are_partitioned(
+        member, leader
+    )
+    if len(after) < min_voters and not successor and not (is_replaced and has_failed):
         return "fewer than min_voters voters remain"
-    if not has_failed(world, member) and in_condition(world, after, Condition.DIVERGED):
+    if not has_failed and in_condition(world, after, Condition.DIVERGED):
         return "a good copy of the data is discarded while a diverged one remains"
-    recovers = 0 if has_failed(world, member) else member
+    recovers = 0 if has_failed else member
     if min_voters >= 3 and tolerates_a_failure(world, before, recovers) and not tolerates_a_failure(world, after):
         return "the failure tolerance drops to 0"
     return ""

@@ -185,7 +185,7 @@ class _Checker:
 
         if world.has_learner:
             learner = {"member_id": str(LEARNER), "name": name_of(LEARNER), "peer_urls": (peer_url(LEARNER),)}
-            harm_of_rollback = oracle.harm_of_removing(world, LEARNER, min_voters=1, is_forced=False)
+            harm_of_rollback = oracle.harm_of_removing(world, LEADER, LEARNER, min_voters=1, is_forced=False)
             ask("promote the learner", PROMOTE, lambda _: oracle.harm_of_promoting(world), **learner)
             ask("roll back the learner", ROLLBACK, lambda _: harm_of_rollback, **learner)
         else:
@@ -215,9 +215,10 @@ class _Checker:
         for text, fields in variants.items():
             context = replace(_CONTEXT, member_id=str(member), is_learner=member == LEARNER, **fields)
 
-            def harm(_: Evidence, context: StepContext = context) -> str:
+            def harm(evidence: Evidence, context: StepContext = context) -> str:
                 return (context.only_if_down and oracle.harm_of_calling_down(world, member)) or oracle.harm_of_removing(
                     world,
+                    evidence.leader,
                     member,
                     min_voters=context.policy.min_voters,
                     is_forced=context.force,

@@ -17,12 +17,15 @@ class Bound:
     #: The number of faults in the worlds in which an event happens as well. Lacking HTTP does not count here.
     faults_with_event: int
     sizes: tuple[int, ...] = (1, 2, 3, 4, 5)
+    with_learner: bool = True
 
     def worlds(self) -> Iterator[tuple[World, bool]]:
         """Yield each world, and whether to check it under events."""
         for version in VERSIONS:
             reduction = version != VERSIONS[0]
-            for shape in (World(size, has_learner, version) for size in self.sizes for has_learner in (False, True)):
+            for shape in (
+                World(size, has_learner, version) for size in self.sizes for has_learner in {False, self.with_learner}
+            ):
                 for world in worlds(shape, self.faults - reduction):
                     yield world, len(world.faults - {Fault(Loss.HTTP)}) <= self.faults_with_event - reduction
 

@@ -198,7 +198,8 @@ class Simulation:
 
     def _status(self, member: int, header: rpc_pb2.ResponseHeader) -> rpc_pb2.StatusResponse:
         world = self.world
-        index = self._index if world.conditions[member] in SERVING and self._follows(member) else FIRST_INDEX
+        is_current = world.conditions[member] in SERVING and not world.are_partitioned(member, self.leader)
+        index = self._index if is_current else FIRST_INDEX
         if world.conditions[member] is Condition.HUNG_DISK and self._index > FIRST_INDEX:
             index += 1  # it applies the first entry while it tries to write it
         alarms = [

@@ -1,0 +1,77 @@
+"""The model check finds bugs that are planted in the rules and in the evidence gathering."""
+
+from __future__ import annotations
+import __future__
+
+import inspect
+import textwrap
+
+import pytest
+
+from memberflow.etcd import silent_members
+from memberflow.etcd.health_check import HealthCheck
+from memberflow.etcd.silent_members import ContactCheck
+from memberflow.membership.model import failure_tolerance, versions
+from memberflow.membership.model.status import ClusterStatus
+from memberflow.membership.reasons import wording
+from memberflow.membership.rules import cluster, promote, remove
+from tools.model_check.run import Bound, check
+
+ONE_FAULT, TWO_FAULTS = Bound(1, -1, (3, 4)), Bound(2, -1, (3,), with_learner=False)
+EVENTS = Bound(1, 1, (3,), with_learner=False)
+
+# The function, a piece of its source and what replaces it, the bound, and a part of the expected story.
+BUGS = {
+    "down by default": (ClusterStatus.state, "member.id not in self.silent", "False", ONE_FAULT, "is running"),
+    "probed is down": (ContactCheck._read_traffic, "received.get(member.id, 0)", "0", ONE_FAULT, "is running"),
+    "any progress counts": (ContactCheck.run, "> last_index", "> status.progress[m.id].match", ONE_FAULT, "replaying"),
+    "blocked database unseen": (silent_members.find_blocked, "if not urls", "if True", ONE_FAULT, "UP_VIA_LEADER"),
+    "no entry before reading": (HealthCheck.run, "self.commit()\n    deadline", "deadline", ONE_FAULT, "hung disk"),
+    "no revisions": (HealthCheck.run, "find_revision_conflicts(self._readings)", "()", ONE_FAULT, "diverged"),
+    "no health check": (cluster.health_checked, "if status.health", "if True", ONE_FAULT, "diverged"),
+    "dead learner promoted": (
+        promote.learner_has_caught_up,
+        "member = context",
+        "return None\n    member = context",
+        ONE_FAULT,
+        "new voter",
+    ),
+    "quorum off by one": (remove.keeps_quorum, ">= 0", ">= -1", ONE_FAULT, "loses quorum"),
+    "too cautious": (remove.keeps_quorum, ">= 0", ">= 1", ONE_FAULT, "would be harmless"),
+    "partitions ignored": (
+        failure_tolerance._are_partitioned,
+        "return ",
+        "return False and ",
+        ONE_FAULT,
+        "tolerance drops",
+    ),
+    "circular hint": (wording._hint_for_diverged_voter, "if any(alarm", "if False and any(alarm", TWO_FAULTS, "circle"),
+    "zombies ruled out": (versions.may_be_zombie, "return is_affected", "return False", TWO_FAULTS, "panics"),
+    "lost Status is a stall": (
+        silent_members.find_blocked,
+        " and has_kind(statuses[url], Kind.DeadlineExceeded)",
+        "",
+        EVENTS,
+        "min_voters",
+    ),
+}
+
+
+def plant(monkeypatch, function, old: str, new: str) -> None:
+    """Replace a piece of the function's source. Swapping its code object reaches every reference to the function."""
+    source = textwrap.dedent(inspect.getsource(function))
+    assert source.count(old) == 1, "the function has changed; plant the bug differently"
+    namespace = {}
+    exec(compile(source.replace(old, new), "planted", "exec", __future__.annotations.compiler_flag), {}, namespace)
+    monkeypatch.setattr(function, "__code__", namespace[function.__name__].__code__)
+
+
+@pytest.mark.parametrize("bug", BUGS)
+def test_planted_bug_is_found(monkeypatch, bug):
+    function, old, new, bound, expected = BUGS[bug]
+    plant(monkeypatch, function, old, new)
+    stories = ((task, story) for task in bound.worlds() for story in check(task).counterexamples if expected in story)
+    task, story = next(stories, (None, None))
+    assert story
+    monkeypatch.undo()
+    assert check(task).counterexamples == []
