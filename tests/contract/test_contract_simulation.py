@@ -8,6 +8,7 @@ import pytest
 
 from memberflow.etcd import parsing
 from memberflow.etcd.client import EtcdClient, SharedState
+from memberflow.etcd.errors import is_timeout
 from memberflow.etcd.rpc import RpcClient
 from memberflow.etcd.status_check import LINEARIZABLE_LIST_REQUEST, LOCAL_LIST_REQUEST, STATUS_REQUEST
 from memberflow.etcd.stubs import rpc_pb2
@@ -30,7 +31,7 @@ def observe(etcd: EtcdClient, rpc, member_id: str, url: str) -> dict[str, object
 
     def outcome(method: str, request: object) -> str:
         response = rpc.read([url], method, request, 1)[url]
-        return response.kind.name if isinstance(response, EtcdError) else "OK"
+        return "timeout" if is_timeout(response) else response.kind.name if isinstance(response, EtcdError) else "OK"
 
     return {
         "state": status.state(status.member(member_id)),

@@ -17,7 +17,7 @@ from memberflow.membership.reasons import wording
 from memberflow.membership.rules import cluster, promote, remove
 from tools.model_check.run import Bound, check
 
-ONE_FAULT, TWO_FAULTS = Bound(1, -1, (3, 4)), Bound(2, -1, (3,), with_learner=False)
+ONE_FAULT, TWO_FAULTS = Bound(1, -1, (3, 4)), Bound(2, -1, (2, 3), with_learner=False)
 EVENTS = Bound(1, 1, (3,), with_learner=False)
 
 # The function, a piece of its source and what replaces it, the bound, and a part of the expected story.

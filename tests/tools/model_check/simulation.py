@@ -23,7 +23,7 @@ from tools.model_check.worlds import LEADER, LEARNER, ZOMBIE, Condition, Event, 
 
 CLUSTER_ID = 0xC0FFEE
 # In seconds.
-ROUND_TRIP, HEARTBEAT_INTERVAL, ELECTION_DURATION, PAUSE_DURATION = 0.001, 0.1, 1.5, 7.0
+ROUND_TRIP, HEARTBEAT_INTERVAL, BATCH_INTERVAL, ELECTION_DURATION, PAUSE_DURATION = 0.001, 0.1, 0.1, 1.5, 7.0
 FIRST_INDEX, REVISION, QUOTA = 50_000, 1000, 2**31
 
 # A restarted member accepts connections on its client port, but serves nothing until it has caught up.
@@ -72,6 +72,7 @@ class Simulation:
         self.scheduler = VirtualScheduler()
         self.leader, self._term, self._index = LEADER, 2, FIRST_INDEX
         self._has_leader_at = self._paused_until = -inf
+        self._written_at = inf
         self._hidden = world.having(Loss.HIDDEN)
         self.requests = 0
         #: The request during which the event happened, and the members of which a response was lost because of it.
@@ -181,7 +182,9 @@ class Simulation:
         revision = REVISION - (member if condition is Condition.DIVERGED else 0)
         header = rpc_pb2.ResponseHeader(cluster_id=CLUSTER_ID, member_id=member, revision=revision)
         if method == "Status":
-            return Kind.DeadlineExceeded if condition in BLOCKED else self._status(member, header)
+            # A hung disk blocks the database as well, once that tries to commit the first entry.
+            is_hung = condition is Condition.HUNG_DISK and self.scheduler.time > self._written_at + BATCH_INTERVAL
+            return Kind.DeadlineExceeded if is_hung or condition in BLOCKED else self._status(member, header)
         if member == LEARNER:
             return Kind.NotSupportedForLearner
         if method == "MemberList" and not request.linearizable:
@@ -190,7 +193,7 @@ class Simulation:
             return Kind.NoLeader
         self.scheduler.time = max(self.scheduler.time, self._paused_until)  # everything else goes through the leader
         if method != "MemberList":
-            self._index += 1
+            self._index, self._written_at = self._index + 1, min(self._written_at, self.scheduler.time)
             is_committed = self._is_majority(self.leader, self._acknowledges) and condition in SERVING
             return rpc_pb2.AlarmResponse(header=header) if is_committed else Kind.DeadlineExceeded
         has_applied = condition not in BLOCKED and self._answers_heartbeats(member)
