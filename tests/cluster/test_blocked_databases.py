@@ -7,9 +7,10 @@ import shlex
 import signal
 import subprocess
 from contextlib import ExitStack
+from threading import Event
 
 from memberflow.membership.reasons.codes import Code
-from support.checks.member_states import states_in, status_json, warning
+from support.checks.member_states import states, states_in, status_json, warning
 from support.faults.disks import defragmenting, hung_disk, make_leader
 from support.harness.core import eventually, follower
 from support.harness.relay import Fault
@@ -69,14 +70,17 @@ def test_order_is_chosen_again_if_old_member_recovers_after_preflight(harness):
     cluster = harness.cluster(fresh=True)
     old, new = follower(cluster), cluster.new_member()
     workflow_id = cluster.workflow_id(new, "replace")
+    has_recovered = Event()
     with ExitStack() as fault:
         fault.enter_context(hung_disk(old))
+        eventually(lambda: states(harness, cluster)[old.name] != "healthy", "the disk to stall the voter")
 
         def recover_after_preflight() -> None:
             if harness.executions.view_field(workflow_id, "remove_first"):
                 fault.close()
+                has_recovered.set()
 
         cluster.relays[old.name].inject(Fault("Status", "pass", times=None, on_request=recover_after_preflight))
         assert_replaced(cluster.replace(old.name, new))
-    assert cluster.unused_faults() == []
+    assert has_recovered.is_set()
     assert applied(cluster) == ["MemberAdd", "MemberPromote", "MemberRemove"]
