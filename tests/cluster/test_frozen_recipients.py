@@ -261,3 +261,28 @@ def test_rerun_adopts_learner_added_after_join_failed(short_abort_timeout):
     result = rerun.wait()
     assert (result.code, result.json["outcome"]) == (0, "promoted"), result
     assert cluster.roles() == {**before, learner_id: "voter"}
+
+
+def test_cancelled_join_reports_promotion_whose_leader_died_with_the_worker(short_abort_timeout):
+    """The leader's relay keeps accepting connections, so nothing shows that its process is gone."""
+    harness = short_abort_timeout
+    cluster = harness.cluster(fresh=True)
+    cluster.single_use = True
+    leader, new = cluster.leader(), cluster.new_member()
+    crashed = Event()
+
+    def crash() -> None:
+        if cluster.sent("MemberPromote")[-1].code == "OK":
+            harness.worker.kill()
+            leader.kill()
+            crashed.set()
+
+    cluster.relays[leader.name].inject(Fault("MemberPromote", "lose", on_response=crash))
+    join = cluster.join(new)
+    join.start_member()
+    eventually(crashed.is_set, "the promotion", 60)
+    harness.cancel(cluster.workflow_id(new))
+    harness.worker.start()
+    result = join.wait()
+    assert (result.code, result.json["outcome"]) == (0, "promoted"), result
+    assert cluster.roles()[result.json["member_id"]] == "voter"

@@ -28,6 +28,11 @@ def replace(reason):
     return ChangeReport(1, {"outcome": "failed", "reason": reason}, NEW, "1")
 
 
+def in_doubt(steps):
+    description = f"the {steps} request may still take effect: a (1) may have received it and is unresponsive"
+    return ChangeReport(1, {"outcome": "failed", "in_doubt": [description]}, NEW, "1")
+
+
 REMOVAL = ChangeReport(1, {"outcome": "cancelled"}, None, "1")
 
 
@@ -47,7 +52,14 @@ REMOVAL = ChangeReport(1, {"outcome": "cancelled"}, None, "1")
         (join("cancelled", code=1), BEFORE, BEFORE, [], []),
         (join("cancelled", code=1), BEFORE, VOTER, [], ["cancelled, but the new member is a voter"]),
         (join("failed", code=1), BEFORE, LEARNER, [], ["a learner was left behind"]),
-        (join("failed", code=1, in_doubt=["MemberAdd may still take effect"]), BEFORE, LEARNER, [], []),
+        (in_doubt("add"), BEFORE, LEARNER, [], []),
+        (in_doubt("add"), LEARNER, LEARNER, [], ["the add request is reported as in doubt"]),
+        (in_doubt("add"), BEFORE, BEFORE, [ADD, ADD], ["MemberAdd of http://127.0.0.1:2 took effect 2 times"]),
+        (in_doubt("add and promote"), LEARNER, VOTER, [], []),
+        (in_doubt("promote"), VOTER, VOTER, [], ["the promote request is reported as in doubt"]),
+        (in_doubt("rollback"), BEFORE, BEFORE, [], ["the rollback request is reported as in doubt"]),
+        (in_doubt("remove"), VOTER, REPLACED, [], []),
+        (in_doubt("remove"), REPLACED, REPLACED, [], ["the remove request is reported as in doubt"]),
         (join("cancelled", code=1, **ADOPTED), LEARNER, LEARNER, [], []),
         (join("failed", code=1, failure="WasReset"), LEARNER, LEARNER, [], []),
         (REMOVAL, BEFORE, REPLACED, [], ["cancelled, but the old member is gone"]),

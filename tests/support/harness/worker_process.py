@@ -12,7 +12,7 @@ _MAIN_WITH_END_TIMEOUT = """
 import sys
 from datetime import timedelta
 from memberflow.__main__ import main
-from memberflow.membership.policy import Policy
+from memberflow.membership.config.policy import Policy
 Policy.abort_timeout = timedelta(seconds=float(sys.argv.pop(1)))
 main()
 """
