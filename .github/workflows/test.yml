@@ -33,3 +33,4 @@ jobs:
           sudo sysctl kernel.yama.ptrace_scope=0
       - run: make check
       - run: make test
+      - run: make test-replay
