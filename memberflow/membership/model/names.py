@@ -73,7 +73,7 @@ class Address:
     """A parsed etcd client or peer URL."""
 
     scheme: str
-    #: Lowercase, and without the brackets around an IPv6 address.
+    #: Lowercase, and without the brackets around an IPv6 address. An absolute DNS name keeps its trailing dot.
     host: str
     port: int
 
@@ -83,9 +83,14 @@ class Address:
         return _parse_ip(self.host)
 
     @property
+    def bare_host(self) -> str:
+        """The host without a trailing dot, which only tells a resolver to skip its search domains. For comparisons."""
+        return self.host.removesuffix(".")
+
+    @property
     def is_loopback(self) -> bool:
         """Whether the host is `localhost` or a loopback IP address."""
-        return self.host == "localhost" or bool(self.ip and self.ip.is_loopback)
+        return self.bare_host == "localhost" or bool(self.ip and self.ip.is_loopback)
 
     @property
     def is_unspecified(self) -> bool:
@@ -94,8 +99,8 @@ class Address:
 
     @property
     def host_port(self) -> tuple[str, int]:
-        """The host and port, with 127.0.0.1 and ::1 normalized to `localhost`."""
-        host = "localhost" if self.host in ("127.0.0.1", "::1") else self.host
+        """The bare host and the port, with 127.0.0.1 and ::1 normalized to `localhost`."""
+        host = "localhost" if self.host in ("127.0.0.1", "::1") else self.bare_host
         return host, self.port
 
     def __str__(self) -> str:
@@ -153,6 +158,14 @@ def host_port_of(url: str) -> tuple[str, int] | None:
     return address.host_port if address else None
 
 
+def is_same_url(url: str, other: str) -> bool:
+    """Return whether two valid URLs differ at most in their spelling, such as in case or in a trailing dot."""
+    first, second = try_parse_url(url), try_parse_url(other)
+    if first is None or second is None:
+        return False
+    return (first.scheme, first.bare_host, first.port) == (second.scheme, second.bare_host, second.port)
+
+
 def is_loopback(url: str) -> bool:
     """Return whether the URL's host is `localhost` or a loopback IP address."""
     address = try_parse_url(url)
@@ -202,9 +215,10 @@ def _normalize_host(host: str, *, bracketed: bool) -> str | None:
     """Return the canonical form of a host, or None if it is neither a DNS name nor an IP address."""
     if ip := _parse_ip(host):
         return str(ip) if bracketed == (ip.version == 6) else None
-    if bracketed or len(host) > _MAX_HOST_LENGTH or _NUMERIC_HOST.fullmatch(host):
+    name = host.removesuffix(".")
+    if bracketed or len(name) > _MAX_HOST_LENGTH or _NUMERIC_HOST.fullmatch(name):
         return None
-    return host if _DNS_NAME.fullmatch(host) else None
+    return host if _DNS_NAME.fullmatch(name) else None
 
 
 def _parse_ip(host: str) -> IPv4Address | IPv6Address | None:

@@ -30,7 +30,7 @@ class Failure(StrEnum):
     BEING_REMOVED = "BeingRemoved"
     #: The learner was promoted to a voter before it could be removed.
     BECAME_VOTER = "BecameVoter"
-    #: The old member was already removed, and its name now belongs to a different member.
+    #: The old member was already removed, and its name now belongs to a different member, or that cannot be ruled out.
     NAME_REUSED = "NameReused"
     #: Another member already has the new member's name.
     NAME_CONFLICT = "NameConflict"
@@ -38,6 +38,8 @@ class Failure(StrEnum):
     PEER_URL_CONFLICT = "PeerURLConflict"
     #: A new peer URL uses a different scheme from the voters' peer URLs, so it would not be secured like theirs.
     INSECURE_PEER_URL = "InsecurePeerURL"
+    #: An existing member has a peer URL that cannot be put into a member env, so no new member could start.
+    UNSUPPORTED_PEER_URL = "UnsupportedPeerURL"
     #: The `[clusters.NAME.allow]` table in the worker's clusters file does not permit the request.
     NOT_ALLOWED = "NotAllowed"
     #: A member runs a version older than etcd 3.5.
