@@ -132,6 +132,14 @@ def hang_leader_disk(testbed: Testbed, timing: FaultTiming) -> None:
     testbed.hang_disk(testbed.cluster.leader(), timing.seconds)
 
 
+def defragment_follower(testbed: Testbed, timing: FaultTiming) -> None:
+    testbed.defragment(testbed.any_follower(), timing.seconds)
+
+
+def defragment_leader(testbed: Testbed, timing: FaultTiming) -> None:
+    testbed.defragment(testbed.cluster.leader(), timing.seconds)
+
+
 def isolate_worker(testbed: Testbed, timing: FaultTiming) -> None:
     """Make every member unreachable from the worker for a while."""
     methods = ("Status", "MemberList", timing.method, "GET /debug/vars")
@@ -159,4 +167,6 @@ FAULTS = {
     "follower frozen": ChaosFault(freeze_follower, takes_member_down=True),
     "follower's disk hangs": ChaosFault(hang_follower_disk, takes_member_down=True),
     "leader's disk hangs": ChaosFault(hang_leader_disk, takes_member_down=True),
+    "follower defragments": ChaosFault(defragment_follower, takes_member_down=True),
+    "leader defragments": ChaosFault(defragment_leader, takes_member_down=True),
 }

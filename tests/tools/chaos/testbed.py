@@ -5,7 +5,7 @@ from __future__ import annotations
 import signal
 import time
 from collections.abc import Callable
-from contextlib import ExitStack
+from contextlib import AbstractContextManager, ExitStack
 from itertools import cycle
 from threading import Thread
 from typing import Any
@@ -14,7 +14,7 @@ from temporalio.service import RPCError
 
 from memberflow.local.etcd_cluster import LocalMember
 from support.checks.acknowledged_writes import AcknowledgedWrites
-from support.faults.disks import hung_disk
+from support.faults.disks import defragmenting, hung_disk
 from support.harness.clock_skew import skewed_clock_env
 from support.harness.core import Harness, eventually
 from support.harness.relay import RecordedRequest
@@ -94,9 +94,16 @@ class Testbed:
         self.schedule(seconds, member.thaw)
 
     def hang_disk(self, member: LocalMember, seconds: float) -> None:
-        fault = ExitStack()
-        fault.enter_context(hung_disk(member))
-        self.schedule(seconds, fault.close)
+        self._hold(hung_disk(member), seconds)
+
+    def defragment(self, member: LocalMember, seconds: float) -> None:
+        """Block a member's database with a defragmentation that takes `seconds`."""
+        self._hold(defragmenting(self.cluster, member), seconds)
+
+    def _hold(self, fault: AbstractContextManager[None], seconds: float) -> None:
+        stack = ExitStack()
+        stack.enter_context(fault)
+        self.schedule(seconds, stack.close)
 
     # ---- Current state ----
 
