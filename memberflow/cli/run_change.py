@@ -51,7 +51,7 @@ _RESULTS = {
     "started": "Started {change} in {cluster}",
     "added": "Added {member} to {cluster} as a {role}",
 }
-_ERROR_OUTCOMES = ("refused", "rolled-back", "failed")
+_ERROR_OUTCOMES = ("refused", "rolled-back", "failed", "unknown")
 
 
 async def run_change(
@@ -249,6 +249,9 @@ def describe_outcome(outcome: Outcome) -> str:
             return f"{change} was rolled back: {outcome.failure_reason}."
         case "failed":
             return f"{change} failed: {outcome.failure_reason}."
+        case "unknown":
+            cause = f" ({outcome.failure_reason})" if outcome.reason else ""
+            return f"{change} ended with an outcome of a newer memberflow{cause}; use the same version as the workers."
         case "cancelled":
             verb = "Rolled back" if "rollback" in outcome.seconds else "Stopped"
             return f"{verb} {change}: {outcome.reason or 'cancelled'}."

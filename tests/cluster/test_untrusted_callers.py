@@ -183,7 +183,7 @@ async def test_mutation_without_the_cluster_lock_is_not_sent(attacker):
 
 
 async def test_unreadable_outcome_does_not_break_changes_listing(harness, attacker):
-    """An outcome that cannot be parsed, such as one from a newer version, does not hide other changes."""
+    """An outcome that cannot be parsed does not hide other changes."""
     voter = attacker.cluster.id_of(follower(attacker.cluster))
     assert not (await attacker.execute("RemoveMember", "remove_member", attacker.step_input(voter)))["sent"]
 

@@ -7,13 +7,11 @@ from temporalio.api.workflow.v1 import WorkflowExecutionInfo
 from temporalio.service import RPCError, RPCStatusCode
 
 from memberflow.cli.member_env import MemberEnvWriter
-from memberflow.client.change_status import _MEMBER_ENV_ADAPTER, _VIEW_ADAPTER
 from memberflow.client.errors import FAILED, UNAVAILABLE, USAGE, CommandError
 from memberflow.client.follow import describe_interruption, describe_outage, poll_interval
 from memberflow.client.outcomes import parse_outcome
 from memberflow.client.runs import Run
 from memberflow.client.start import make_request, request_differences
-from memberflow.messages.outcomes import Outcome
 from memberflow.messages.requests import JoinRequest, RemoveRequest, ReplaceRequest
 
 JOIN = {"cluster": "prod", "name": "n", "peer_urls": ["http://a:2380", "http://b:2380"], "requested_by": "alice"}
@@ -59,19 +57,10 @@ def test_differing_flag_is_reported_as_on_or_off():
 # ---- Payloads from newer versions ----
 
 
-def test_unknown_fields_from_newer_worker_are_ignored():
-    """This applies to the outcome, the view and the member env."""
-    known = {"cluster": "prod", "member": "n", "outcome": "promoted", "workflow_id": "w", "run_id": "r"}
-    assert Outcome.model_validate({**known, "mood": "fine"}).outcome == "promoted"
-    assert _VIEW_ADAPTER.validate_python({"summary": "w", "stage": "sync", "mood": "fine"}).stage == "sync"
-    values = {"name": "n", "initial_cluster": "n=http://a:1", "initial_advertise_peer_urls": "http://a:1"}
-    assert _MEMBER_ENV_ADAPTER.validate_python({**values, "mood": "fine"}).name == "n"
-
-
-def test_unknown_outcome_is_reported_as_command_error():
-    """An outcome from a newer version must not crash the client, and its value is shown."""
+def test_invalid_outcome_is_reported_as_command_error():
+    """It must not crash the client, and its value is shown."""
     with pytest.raises(CommandError) as caught:
-        parse_outcome({"cluster": "prod", "member": "n", "outcome": "moved", "workflow_id": "w", "run_id": "r"})
+        parse_outcome({"cluster": "prod", "outcome": "moved"})
     assert (caught.value.code, "moved" in caught.value.message) == (FAILED, True)
 
 

@@ -1,0 +1,81 @@
+"""
+Reading the payloads of a worker that may be newer than this process.
+
+Only results are read this way. Requests and files are written by people, for whom an unknown key is usually a typo.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import fields, is_dataclass
+from enum import Enum
+from functools import cache
+from types import NoneType, UnionType
+from typing import Any, Literal, TypeVar, Union, get_args, get_origin, get_type_hints
+
+from pydantic import BaseModel, TypeAdapter
+
+T = TypeVar("T")
+
+#: Stands for any value of a `Literal` or an enum that this version does not know. Each must include it, or allow None.
+UNKNOWN = "unknown"
+
+_adapter: Callable[[Any], TypeAdapter[Any]] = cache(TypeAdapter)
+
+
+def read_payload(payload_type: type[T], data: object) -> T:
+    """
+    Parse decoded JSON as `payload_type`, ignoring unknown fields and reading unknown values as "unknown" or None.
+
+    Raises ValidationError if it is invalid in any other way.
+    """
+    adapter: TypeAdapter[T] = _adapter(payload_type)
+    return adapter.validate_python(_without_unknowns(payload_type, data))
+
+
+@cache
+def field_types(model: type) -> dict[str, Any]:
+    """Return the type of each field of a dataclass or a Pydantic model. Any other class has none."""
+    if is_dataclass(model):
+        hints = get_type_hints(model)
+        return {field.name: hints[field.name] for field in fields(model)}
+    if isinstance(model, type) and issubclass(model, BaseModel):
+        return {name: field.annotation for name, field in model.model_fields.items()}
+    return {}
+
+
+def choices(annotation: Any) -> tuple[object, ...]:
+    """Return the JSON values of a `Literal` or an enum. Any other type has none."""
+    if isinstance(annotation, type) and issubclass(annotation, Enum):
+        return tuple(member.value for member in annotation)
+    return get_args(annotation) if get_origin(annotation) is Literal else ()
+
+
+def alternatives(annotation: Any) -> tuple[Any, ...]:
+    """Return the members of a union, or else the type itself."""
+    return get_args(annotation) if get_origin(annotation) in (Union, UnionType) else (annotation,)
+
+
+def _without_unknowns(annotation: Any, data: object) -> object:
+    """Rewrite `data` so that it has only the fields and values that `annotation` knows."""
+    options = [option for option in alternatives(annotation) if option is not NoneType]
+    origin, arguments = get_origin(options[0]), get_args(options[0])
+    if isinstance(data, list) and origin in (tuple, list) and arguments[1:] in ((), (...,)):
+        return [_without_unknowns(arguments[0], item) for item in data]
+    if isinstance(data, dict) and origin is dict:
+        return {key: _without_unknowns(arguments[1], value) for key, value in data.items()}
+    if isinstance(data, dict) and field_types(options[0]):
+        types = field_types(_choose_by_kind(options, data.get("kind")))
+        return {key: _without_unknowns(types[key], value) for key, value in data.items() if key in types}
+    if isinstance(data, str) and all(choices(option) and data not in choices(option) for option in options):
+        if any(UNKNOWN in choices(option) for option in options):
+            return UNKNOWN
+        if NoneType in alternatives(annotation):
+            return None
+    return data
+
+
+def _choose_by_kind(models: list[type], kind: object) -> type:
+    """Return the member of a union that has this `kind`, or else the one for unknown kinds, or else the first."""
+    matches = (m for wanted in (kind, UNKNOWN) for m in models if wanted in choices(field_types(m).get("kind")))
+    return next(matches, models[0])
