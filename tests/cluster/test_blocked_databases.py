@@ -76,7 +76,7 @@ def test_order_is_chosen_again_if_old_member_recovers_after_preflight(harness):
         eventually(lambda: states(harness, cluster)[old.name] != "healthy", "the disk to stall the voter")
 
         def recover_after_preflight() -> None:
-            if harness.executions.view_field(workflow_id, "remove_first"):
+            if harness.stage(workflow_id) == "remove":
                 fault.close()
                 has_recovered.set()
 
