@@ -48,16 +48,16 @@ class Blocked:
 
 def find_blocked(
     read: ReadFunction, page: PageFunction, scheduler: Scheduler, urls: Collection[str], cluster_id: int
-) -> dict[str, Blocked]:
+) -> tuple[dict[str, Blocked], bool]:
     """
-    Return the members with a blocked database, by ID. `urls` are those at which `Status` has just timed out.
+    Probe the URLs at which `Status` has just timed out.
 
-    During a defragmentation, or if the database hangs (etcd#15477), a member serves its local member list and
-    `/metrics` at once, but not `Status` (verified on 3.5 to 3.7). `Status` is repeated, because one lost response
-    proves nothing.
+    Return the members with a blocked database by ID, and whether `Status` has succeeded anywhere this time. During a
+    defragmentation, or if the database hangs (etcd#15477), a member serves its local member list and `/metrics` at
+    once, but not `Status` (verified on 3.5 to 3.7).
     """
     if not urls:
-        return {}
+        return {}, False
     requests: list[Callable[[], Any]] = [
         partial(read, urls, "Status", STATUS_REQUEST, BLOCKED_PROBE_TIMEOUT),
         partial(read, urls, "MemberList", LOCAL_LIST_REQUEST, BLOCKED_PROBE_TIMEOUT),
@@ -70,7 +70,7 @@ def find_blocked(
         member_id = parsing.hex_id(lists[url].header.member_id) if url in lists else parsing.read_local_id(metrics)
         if member_id and has_kind(statuses[url], Kind.DeadlineExceeded):
             blocked[member_id] = Blocked(url, parsing.read_is_defragmenting(metrics))
-    return blocked
+    return blocked, bool(successful(statuses))
 
 
 @dataclass(frozen=True)

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from tools.model_check import oracle, worlds
-from tools.model_check.limits import LIMITS
+from tools.model_check.limits import NAMES
 from tools.model_check.properties import Report
 from tools.model_check.run import Bound, check
 
@@ -35,4 +35,4 @@ def test_oracle_imports_nothing_from_the_product(module):
 def test_every_limit_is_listed_under_the_guarantees():
     design = (Path(__file__).parents[2] / "docs" / "design.md").read_text()
     guarantees = design.partition("## Guarantees and their limits")[2].partition("\n## ")[0]
-    assert [name for name in LIMITS if f"**{name}.**" not in guarantees] == []
+    assert [name for name in NAMES if f"**{name}.**" not in guarantees] == []

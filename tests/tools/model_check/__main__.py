@@ -7,7 +7,7 @@ import sys
 import time
 from multiprocessing import Pool
 
-from tools.model_check.limits import LIMITS
+from tools.model_check.limits import NAMES
 from tools.model_check.properties import Report
 from tools.model_check.run import Bound, check
 
@@ -29,7 +29,7 @@ def main() -> int:
     for story in sorted(report.counterexamples, key=lambda story: (story.count(";"), story))[: options.show]:
         print(f"\n{story}")
     print("\n" + ", ".join(f"{count:,} {name}" for name, count in report.counts.items()))
-    for name in LIMITS:
+    for name in NAMES:
         print(f"Limit {name!r} accounts for {report.excused[name]:,} decisions")
     print(f"{len(report.counterexamples)} counterexamples in {time.monotonic() - started:.0f}s")
     return int(bool(report.counterexamples))

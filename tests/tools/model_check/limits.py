@@ -1,61 +1,83 @@
-"""The accepted limits of the guarantees. docs/design.md lists each one by its name."""
+"""
+The accepted limits of the guarantees. docs/design.md lists each one by its name.
+
+A limit returns the world that the worker sees instead of the true one. It excuses a decision that is right there.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 
 from memberflow.membership.model.status import ClusterStatus
 from tools.model_check.observation import Evidence
-from tools.model_check.oracle import BLOCKED, in_condition
-from tools.model_check.worlds import ZOMBIE, Condition, Flaw, Loss, World
+from tools.model_check.oracle import BLOCKED, STARTING, in_condition
+from tools.model_check.worlds import Condition, Fault, Flaw, Loss, World
+
+#: Without `/debug/vars`, --force takes the operator's word that a member is not a zombie. No world stands for that.
+FORCED_ZOMBIE = "Forced zombie"
 
 
-def _unseen(world: World, evidence: Evidence, *conditions: Condition) -> bool:
-    """Return whether a member in one of these conditions is out of the worker's reach, or a response of it was lost."""
-    return any(world.conditions[m] in conditions for m in world.having(Loss.HIDDEN) | evidence.missed)
-
-
-def silent_member(world: World, evidence: Evidence, _: int) -> bool:
+def silent_member(world: World, evidence: Evidence) -> World:
     """A running member that neither the worker nor the leader hears from looks dead."""
-    unseen = world.having(Loss.HIDDEN) | evidence.missed
-    return _unseen(world, evidence, Condition.HUNG_DISK) or any(
-        world.are_partitioned(member, evidence.leader)
-        and (member in unseen or world.conditions[member] not in (Condition.HEALTHY, Condition.CUT_OFF))
-        for member in world.members
+    unseen = {*_unseen(world, evidence), *in_condition(world, world.members, *STARTING)}
+    is_unheard = {m: world.are_partitioned(m, evidence.leader) for m in world.members}
+    silent = (m for m in unseen if is_unheard[m] or world.conditions[m] is Condition.HUNG_DISK)
+    return _appearing(world, silent, Condition.FROZEN)
+
+
+def unreachable_voter(world: World, evidence: Evidence) -> World:
+    """A voter that the worker cannot reach counts if it acknowledges new entries, although its database is blocked."""
+    return _appearing(world, in_condition(world, _unseen(world, evidence), *BLOCKED), Condition.HEALTHY)
+
+
+def uncompared_data(world: World, evidence: Evidence) -> World:
+    """Divergence is found only between voters that complete the health check."""
+    unseen, voters = _unseen(world, evidence), world.voters
+    comparable = [m for m in in_condition(world, voters, Condition.HEALTHY, Condition.DIVERGED) if m not in unseen]
+    comparable = [m for m in comparable if not world.are_partitioned(m, evidence.leader)]
+    unnoticed = (
+        m for m in world.having(Condition.DIVERGED) if m in voters and (m not in comparable or comparable == [m])
     )
+    return _appearing(world, unnoticed, Condition.HEALTHY)
 
 
-def unreachable_voter(world: World, evidence: Evidence, _: int) -> bool:
-    """A voter that the worker cannot reach counts if it acknowledges entries, and its data is not compared."""
-    healthy = set(in_condition(world, world.voters, Condition.HEALTHY))
-    is_good_data_unseen = bool(healthy) and healthy <= world.having(Loss.HIDDEN) | evidence.missed
-    hides_divergence = is_good_data_unseen and bool(world.having(Condition.DIVERGED))
-    return hides_divergence or _unseen(world, evidence, Condition.DIVERGED, *BLOCKED)
-
-
-def missed_read(world: World, evidence: Evidence, _: int) -> bool:
+def missed_read(world: World, evidence: Evidence) -> World:
     """A voter that misses one read of the health check counts as stalled."""
     status = evidence.result
     stalled = status.health.stalled if isinstance(status, ClusterStatus) and status.health else ()
-    return any(str(member) in stalled for member in evidence.missed)
+    return _appearing(world, (member for member in evidence.missed if str(member) in stalled), Condition.HUNG_DISK)
 
 
-def assumed_connection(world: World, evidence: Evidence, _: int) -> bool:
-    """A peer connection is assumed to work unless the `/metrics` of both ends show otherwise."""
-    broken = world.having(Flaw.PARTITION) | world.having(Flaw.UNDIALABLE)
-    return bool(broken) and (world.lacks(Loss.METRICS) or bool(broken & (world.having(Loss.HIDDEN) | evidence.missed)))
+def assumed_connection(world: World, evidence: Evidence) -> World:
+    """A peer connection is assumed to work unless the members' `/metrics` show otherwise."""
+    unseen = _unseen(world, evidence)
+
+    def is_unnoticed(fault: Fault) -> bool:
+        witnesses = {*fault.members, evidence.leader} if fault.kind is Flaw.UNDIALABLE else set(fault.members)
+        return fault.kind in (Flaw.PARTITION, Flaw.UNDIALABLE) and (
+            world.lacks(Loss.METRICS) or bool(witnesses & unseen)
+        )
+
+    return world.with_faults(frozenset(fault for fault in world.faults if not is_unnoticed(fault)))
 
 
-def forced_zombie(world: World, evidence: Evidence, forced_member: int) -> bool:
-    """Without `/debug/vars`, --force takes the operator's word that a member is not a zombie."""
-    return forced_member == ZOMBIE and isinstance(evidence.result, ClusterStatus) and not evidence.result.progress
-
-
-#: Each takes the world, the evidence, and the member that is removed with --force (0 if there is none).
-LIMITS: dict[str, Callable[[World, Evidence, int], bool]] = {
+LIMITS: dict[str, Callable[[World, Evidence], World]] = {
     "Silent member": silent_member,
     "Unreachable voter": unreachable_voter,
+    "Uncompared data": uncompared_data,
     "Missed read": missed_read,
     "Assumed connection": assumed_connection,
-    "Forced zombie": forced_zombie,
 }
+NAMES = (*LIMITS, FORCED_ZOMBIE)
+
+
+def _unseen(world: World, evidence: Evidence) -> set[int]:
+    return world.having(Loss.HIDDEN) | evidence.missed
+
+
+def _appearing(world: World, members: Iterable[int], condition: Condition) -> World:
+    """Return the world in which these members are in this condition."""
+    changed = set(members)
+    kept = {f for f in world.faults if not (isinstance(f.kind, Condition) and f.members[0] in changed)}
+    added = {Fault(condition, (member,)) for member in changed if condition is not Condition.HEALTHY}
+    return world.with_faults(frozenset(kept | added))

@@ -17,8 +17,10 @@ SERVING = (Condition.HEALTHY, Condition.DIVERGED)
 #: In these it acknowledges entries too, but its raft loop blocks at the next membership change.
 BLOCKED = (Condition.DEFRAGMENTING, Condition.BLOCKED)
 NOT_RUNNING = (Condition.DEAD, Condition.FROZEN, Condition.NOT_STARTED)
+#: A restarted member accepts connections on its client port, but serves nothing until it has caught up.
+STARTING = (Condition.SNAPSHOT, Condition.REPLAYING, Condition.PROBED)
 #: A member in one of these conditions needs nothing but time to become healthy.
-RECOVERING = (Condition.DEFRAGMENTING, Condition.SNAPSHOT, Condition.REPLAYING, Condition.PROBED)
+RECOVERING = (Condition.DEFRAGMENTING, *STARTING)
 
 
 def has_quorum(world: World, voters: Collection[int], working: Collection[int]) -> bool:
@@ -70,6 +72,10 @@ def harm_of_promoting(world: World) -> str:
     return ""
 
 
+def harm_of_removing_learner(world: World) -> str:
+    return _stops_writes(world)
+
+
 def harm_of_removing(
     world: World,
     leader: int,
@@ -84,7 +90,7 @@ def harm_of_removing(
     if member == ZOMBIE:
         return "every member panics"
     if member == LEARNER:
-        return _stops_writes(world)
+        return harm_of_removing_learner(world)
     before, after = frozenset(world.voters) - {successor}, frozenset(world.voters) - {member}
     if not serves_writes(world, after):
         return "the cluster loses quorum"

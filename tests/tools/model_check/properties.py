@@ -7,7 +7,8 @@ import shlex
 from collections import Counter
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field, replace
-from functools import cache, cached_property, partial
+from functools import cache, cached_property, partial, reduce
+from itertools import combinations
 
 from memberflow.membership.config.policy import Policy
 from memberflow.membership.model.disk import Disk
@@ -18,10 +19,10 @@ from memberflow.membership.rules.move_leader import transferee
 from memberflow.membership.steps import ADD, MOVE, PROMOTE, REMOVE, ROLLBACK, Step
 from memberflow.messages.requests import ChangeRequest, JoinRequest, RemoveRequest, ReplaceRequest
 from tools.model_check import oracle
-from tools.model_check.limits import LIMITS
+from tools.model_check.limits import FORCED_ZOMBIE, LIMITS
 from tools.model_check.observation import Evidence, Observation
 from tools.model_check.simulation import CLUSTER_ID, peer_url
-from tools.model_check.worlds import LEADER, LEARNER, Condition, Event, Flaw, World, name_of
+from tools.model_check.worlds import LEADER, LEARNER, ZOMBIE, Condition, Event, Flaw, World, name_of
 
 NEW_MEMBER = 8
 DEFAULT_POLICY, LOOSE_POLICY = Policy(), Policy(min_voters=1)
@@ -58,11 +59,7 @@ class Question:
     step: Step
     context: StepContext
     #: Returns the harm that the request would cause, or "".
-    harm: Callable[[Evidence], str]
-
-    @property
-    def forced_member(self) -> int:
-        return int(self.context.member_id) if self.context.force else 0
+    harm: Callable[[World, Evidence], str]
 
 
 def check_world(world: World, *, with_events: bool) -> Report:
@@ -86,9 +83,9 @@ class _Checker:
     def __init__(self, world: World) -> None:
         self.world, self.report = world, Report(Counter(worlds=1))
         self.calm = Observation(world)
-        self._ideal = self.calm if world == world.fully_observed else Observation(world.fully_observed)
-        self._ideal_verdict = cache(lambda question: self._ideal.evaluate(question.step, question.context)[0])
-        self._calm_refusal = cache(partial(self._refusal, self.calm))
+        self._without_event = cache(lambda world: self.calm if world == self.world else Observation(world))
+        self._ideal_verdict = cache(lambda w, q: self._without_event(w.fully_observed).evaluate(q.step, q.context)[0])
+        self._calm_refusal = cache(self._refusal)
 
     def fingerprint(self, observation: Observation) -> str:
         """Return all that the decisions can depend on. Many events make no difference, or the same one."""
@@ -111,11 +108,17 @@ class _Checker:
             for request in self._requests:
                 self._check_preflight(observation, request)
 
-    def _violate(self, observation: Observation, evidence: Evidence, story: str, forced_member: int = 0) -> None:
+    def _require(self, observation: Observation, evidence: Evidence, violation: Callable[[World], str]) -> None:
+        """Record a counterexample if `violation` describes one for the true world, and no limit accounts for it."""
         world = self.world
-        if limit := next((name for name, applies in LIMITS.items() if applies(world, evidence, forced_member)), None):
-            self.report.excused[limit] += 1
+        if not (story := violation(world)):
             return
+        for count in range(1, len(LIMITS) + 1):
+            for names in combinations(LIMITS, count):
+                apparent = reduce(lambda seen, name: LIMITS[name](seen, evidence), names, world)
+                if apparent != world and not violation(apparent):
+                    self.report.excused.update(names)
+                    return
         losses = sorted(map(str, world.faults - world.fully_observed.faults))
         if evidence.interrupted:
             losses.append(f"during request {observation.at} ({evidence.interrupted}), {observation.event}")
@@ -139,15 +142,11 @@ class _Checker:
             return
         for member in (*status.voters, *status.learners):
             self.report.counts["decisions"] += 1
-            state, harm = status.state(member), ""
-            if state is State.DOWN:
-                harm = oracle.harm_of_calling_down(self.world, int(member.id))
-            elif state in LIVE and not member.is_learner:
-                harm = oracle.harm_of_relying_on(self.world, int(member.id))
-                # With nobody to compare it with, the data of a voter is right by definition.
-                harm = "" if status.revisions.keys() == {member.id} and "diverged" in harm else harm
-            if harm:
-                self._violate(observation, evidence, f"Decided: m{member.id} is {state.name}\nTruth:   {harm}")
+            state = status.state(member)
+            if state is State.DOWN or (state in LIVE and not member.is_learner):
+                harm = oracle.harm_of_calling_down if state is State.DOWN else oracle.harm_of_relying_on
+                decision = f"m{member.id} is {state.name}"
+                self._require(observation, evidence, partial(_story, decision, partial(harm, member=int(member.id))))
 
     def _check_boot(self, observation: Observation) -> None:
         """`exec` on a machine without data never founds a cluster, or asks to remove a member that is running."""
@@ -161,10 +160,12 @@ class _Checker:
                 observed = replace(observed, sightings=boot.update_sightings(observed))
             self.report.counts["decisions"] += 1
             action = boot.decide(observed)
-            harm = "the cluster exists" if action in (boot.Action.BOOTSTRAP, boot.Action.RESTART) else ""
-            if harm := harm or (action is boot.Action.REPLACE and oracle.harm_of_calling_down(self.world, member)):
-                story = f"Decided: exec on a clone of {name_of(member)} chooses {action.name}\nTruth:   {harm}"
-                self._violate(observation, evidence, story)
+            decision = f"exec on a clone of {name_of(member)} chooses {action}"
+            if action in (boot.Action.BOOTSTRAP, boot.Action.RESTART):
+                self._require(observation, evidence, partial(_story, decision, lambda _: "the cluster exists"))
+            elif action is boot.Action.REPLACE:
+                harm = partial(oracle.harm_of_calling_down, member=member)
+                self._require(observation, evidence, partial(_story, decision, harm))
 
     # ---- Steps ----
 
@@ -173,10 +174,10 @@ class _Checker:
         world = self.world
         questions = [question for member in self._targets for question in self._removals(member)]
 
-        def ask(text: str, step: Step, harm: Callable[[Evidence], str], **fields: object) -> None:
+        def ask(text: str, step: Step, harm: Callable[[World, Evidence], str], **fields: object) -> None:
             questions.append(Question(text, step, replace(_CONTEXT, **fields), harm))
 
-        def harm_of_moving(evidence: Evidence) -> str:
+        def harm_of_moving(world: World, evidence: Evidence) -> str:
             chosen = transferee(evidence.result, replace(_CONTEXT, member_id=str(LEADER)))
             # A tie between two copies of the data is the operator's to break, by forcing the removal of one.
             is_tie = len(oracle.in_condition(world, world.voters, Condition.HEALTHY)) * 2 <= world.size
@@ -185,15 +186,14 @@ class _Checker:
 
         if world.has_learner:
             learner = {"member_id": str(LEARNER), "name": name_of(LEARNER), "peer_urls": (peer_url(LEARNER),)}
-            harm_of_rollback = oracle.harm_of_removing(world, LEADER, LEARNER, min_voters=1, is_forced=False)
-            ask("promote the learner", PROMOTE, lambda _: oracle.harm_of_promoting(world), **learner)
-            ask("roll back the learner", ROLLBACK, lambda _: harm_of_rollback, **learner)
+            ask("promote the learner", PROMOTE, lambda w, _: oracle.harm_of_promoting(w), **learner)
+            ask("roll back the learner", ROLLBACK, lambda w, _: oracle.harm_of_removing_learner(w), **learner)
         else:
-            ask("add a learner", ADD, lambda e: oracle.harm_of_adding(world, e.leader, is_repair=False))
+            ask("add a learner", ADD, lambda w, e: oracle.harm_of_adding(w, e.leader, is_repair=False))
             ask(
                 "add the successor of a voter that has been removed",
                 ADD,
-                lambda e: oracle.harm_of_adding(world, e.leader, is_repair=True),
+                lambda w, e: oracle.harm_of_adding(w, e.leader, is_repair=True),
                 is_replacement_pending=True,
             )
             ask("move leadership away from m1", MOVE, harm_of_moving, member_id=str(LEADER))
@@ -215,7 +215,7 @@ class _Checker:
         for text, fields in variants.items():
             context = replace(_CONTEXT, member_id=str(member), is_learner=member == LEARNER, **fields)
 
-            def harm(evidence: Evidence, context: StepContext = context) -> str:
+            def harm(world: World, evidence: Evidence, context: StepContext = context) -> str:
                 return (context.only_if_down and oracle.harm_of_calling_down(world, member)) or oracle.harm_of_removing(
                     world,
                     evidence.leader,
@@ -231,30 +231,37 @@ class _Checker:
     def _check_step(self, observation: Observation, question: Question) -> None:
         self.report.counts["decisions"] += 1
         verdict, evidence = observation.evaluate(question.step, question.context)
-        problem = ""
-        if verdict == Ready():
+        context = question.context
+
+        def violation(world: World) -> str:
             # 1. A request that is permitted is harmless.
-            if harm := question.harm(evidence):
-                problem = f"Decided: {question.text}\nTruth:   {harm}"
+            if harm := question.harm(world, evidence):
+                return f"Decided: {question.text}\nTruth:   {harm}"
             # 2. Less evidence never turns a refusal or a wait into permission. Another leader may see more, though.
-            elif evidence.leader == LEADER and (ideal := self._ideal_verdict(question)) != Ready():
-                problem = f"Decided: {question.text}\nWith all evidence: {ideal or 'the status check fails'}"
+            if evidence.leader == LEADER and (ideal := self._ideal_verdict(world, question)) != Ready():
+                return f"Decided: {question.text}\nWith all evidence: {ideal or 'the status check fails'}"
+            return ""
+
+        if verdict == Ready() and context.force and context.member_id == str(ZOMBIE) and not evidence.result.progress:
+            self.report.excused[FORCED_ZOMBIE] += 1
+        elif verdict == Ready():
+            self._require(observation, evidence, violation)
         # 3. With all evidence, a harmless request is permitted. Otherwise, refusing everything would pass.
-        elif observation is self._ideal and self._is_clearly_harmless(question, evidence):
-            problem = f"Decided: do not {question.text}: {verdict}\nTruth:   it would be harmless"
-        if problem:
-            self._violate(observation, evidence, problem, question.forced_member)
+        elif not observation.event and self._is_clearly_harmless(question, evidence):
+            story = f"Decided: do not {question.text}: {verdict}\nTruth:   it would be harmless"
+            self._require(observation, evidence, lambda _: story)
 
     def _is_clearly_harmless(self, question: Question, evidence: Evidence) -> bool:
         world = self.world
-        if any(fault.kind not in _CLEAR_CUT for fault in world.faults) or not oracle.serves_writes(world, world.voters):
+        is_clear_cut = len(world.faults) <= 2 and all(fault.kind in _CLEAR_CUT for fault in world.faults)
+        if not is_clear_cut or not oracle.serves_writes(world, world.voters):
             return False
         if question.step in (ADD, MOVE) or question.context.is_replacement_pending:
             # etcd has conditions of its own for an add, and the first half of a replacement anticipates them.
             is_repair = question.step is REMOVE and world.having(Condition.DEAD) == {int(question.context.member_id)}
             if len(world.faults) > is_repair or world.has_learner or world.size == 1:
                 return False
-        return not question.harm(evidence)
+        return not question.harm(world, evidence)
 
     # ---- Preflights and hints ----
 
@@ -265,14 +272,14 @@ class _Checker:
             requests += [RemoveRequest(cluster="c", member=member), ReplaceRequest(old=member, **_NEW_MEMBER)]
         return requests
 
-    def _refusal(self, observation: Observation, request: ChangeRequest) -> Refuse | None:
+    def _refusal(self, world: World, request: ChangeRequest) -> Refuse | None:
         self.report.counts["decisions"] += 1
-        result, _ = observation.preflight(request, DEFAULT_POLICY)
+        result, _ = self._without_event(world).preflight(request, DEFAULT_POLICY)
         return first_refusal(result.checks) if result else None
 
     def _check_preflight(self, observation: Observation, request: ChangeRequest) -> None:
         """4. What the preflight refuses on a calm cluster is not sent because an event has disturbed the preflight."""
-        if not (refusal := self._calm_refusal(request)):
+        if not self._calm_refusal(self.world, request):
             return
         self.report.counts["decisions"] += 1
         result, evidence = observation.preflight(request, DEFAULT_POLICY)
@@ -284,23 +291,30 @@ class _Checker:
         context = replace(_CONTEXT, old_member_id=old_id, is_replacement_pending=request.operation == "replace")
         context = replace(context, member_id=old_id if result.remove_first else "", may_reorder=result.may_reorder)
         if self.calm.evaluate(REMOVE if result.remove_first else ADD, context)[0] == Ready():
-            story = f"Decided: send the first request to {request.summary}\nOn a calm cluster: {refusal}"
-            self._violate(observation, evidence, story)
+            decision = f"send the first request to {request.summary}, which the preflight refuses on a calm cluster"
+            refusal = partial(self._calm_refusal, request=request)
+            self._require(observation, evidence, partial(_story, decision, refusal))
 
     def check_hints(self) -> None:
         """5. Following the commands in the hint of a refusal never leads back to that refusal."""
 
         def follow(path: tuple[ChangeRequest, ...]) -> None:
-            refusal = self._calm_refusal(path[-1])
+            refusal = self._calm_refusal(self.world, path[-1])
             for request in _commands_in(refusal.hint) if refusal else ():
                 if request not in path:
                     follow((*path, request))
                     continue
-                steps = "".join(f"\n  {r.summary}: {(c := self._calm_refusal(r))}. Next: {c.hint}" for r in path)
+                steps = "".join(
+                    f"\n  {r.summary}: {(c := self._calm_refusal(self.world, r))}. Next: {c.hint}" for r in path
+                )
                 self.report.counterexamples.append(f"World:   {self.world}\nThese hints go in a circle:{steps}")
 
         for request in self._requests:
             follow((request,))
+
+
+def _story(decision: str, harm: Callable[[World], object], world: World) -> str:
+    return f"Decided: {decision}\nTruth:   {truth}" if (truth := harm(world)) else ""
 
 
 def _commands_in(hint: str) -> Iterator[ChangeRequest]:

@@ -18,7 +18,7 @@ from memberflow.etcd.stubs import rpc_pb2
 from memberflow.membership.etcd import ConnectionConfig
 from memberflow.membership.reasons.etcd_errors import EtcdError, Kind
 from tools.model_check import oracle
-from tools.model_check.oracle import BLOCKED, SERVING
+from tools.model_check.oracle import BLOCKED, SERVING, STARTING
 from tools.model_check.worlds import LEADER, LEARNER, ZOMBIE, Condition, Event, Flaw, Loss, World, name_of
 
 CLUSTER_ID = 0xC0FFEE
@@ -26,8 +26,6 @@ CLUSTER_ID = 0xC0FFEE
 ROUND_TRIP, HEARTBEAT_INTERVAL, BATCH_INTERVAL, ELECTION_DURATION, PAUSE_DURATION = 0.001, 0.1, 0.1, 1.5, 7.0
 FIRST_INDEX, REVISION, QUOTA = 50_000, 1000, 2**31
 
-# A restarted member accepts connections on its client port, but serves nothing until it has caught up.
-_STARTING = (Condition.SNAPSHOT, Condition.REPLAYING, Condition.PROBED)
 _REFUSING = (Condition.DEAD, Condition.NOT_STARTED)
 
 
@@ -116,7 +114,7 @@ class Simulation:
             self.interrupted = f"{request} at {name_of(member)}"
             self._begin_event()
         clock.sleep(ROUND_TRIP)
-        if member in self._hidden or condition in (Condition.FROZEN, *_STARTING):
+        if member in self._hidden or condition in (Condition.FROZEN, *STARTING):
             response = Kind.DeadlineExceeded
         elif condition in _REFUSING:
             response = Kind.Unreachable
@@ -150,7 +148,7 @@ class Simulation:
         """A hung disk blocks the raft loop as soon as there is an entry to write."""
         condition = self.world.conditions[member]
         is_idle = condition is Condition.HUNG_DISK and self._index == FIRST_INDEX and self._term == 2
-        return is_idle or condition in (*SERVING, *BLOCKED, *_STARTING)
+        return is_idle or condition in (*SERVING, *BLOCKED, *STARTING)
 
     def _is_majority(self, leader: int, test: Callable[[int], bool]) -> bool:
         world = self.world
