@@ -237,8 +237,11 @@ class _Checker:
             # 1. A request that is permitted is harmless.
             if harm := question.harm(world, evidence):
                 return f"Decided: {question.text}\nTruth:   {harm}"
-            # 2. Less evidence never turns a refusal or a wait into permission. Another leader may see more, though.
-            if evidence.leader == LEADER and (ideal := self._ideal_verdict(world, question)) != Ready():
+            # 2. Less evidence never turns a refusal or a wait into permission. Another leader may see more, though,
+            # and a disk that only appears to hang does not keep the others from committing.
+            has_same_disks = world.having(Condition.HUNG_DISK) == self.world.having(Condition.HUNG_DISK)
+            is_comparable = evidence.leader == LEADER and has_same_disks
+            if is_comparable and (ideal := self._ideal_verdict(world, question)) != Ready():
                 return f"Decided: {question.text}\nWith all evidence: {ideal or 'the status check fails'}"
             return ""
 
