@@ -1,0 +1,148 @@
+"""
+The rules of `memberflow ok-to-stop`: whether the cluster keeps its quorum while some members are stopped.
+
+A stopped voter stays in the member list, so the quorum does not shrink as it does after a removal.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Sequence
+from itertools import combinations
+
+from memberflow.membership.model.failure_tolerance import member_update_command
+from memberflow.membership.model.status import ClusterStatus, Member, State, quorum
+from memberflow.membership.model.verdicts import Refuse, StepContext, Wait
+from memberflow.membership.reasons.codes import Code
+from memberflow.membership.reasons.failures import Failure
+from memberflow.membership.reasons.lists import join_words
+from memberflow.membership.reasons.wording import (
+    describe_unhealthy_voters,
+    format_voter_count,
+    hint_for_unreachable_voters,
+    refuse_if_diverged,
+    unhealthy_voters_code,
+)
+from memberflow.membership.rules.old_member import find_members, refuse_ambiguous_member
+
+
+def members_are_known(status: ClusterStatus, context: StepContext) -> Refuse | None:
+    for name_or_id in context.stopping:
+        matches = _find(status, name_or_id)
+        if len(matches) > 1:
+            return refuse_ambiguous_member(name_or_id, matches)
+        if not matches:
+            members = _names(m for m in status.members if not m.is_zombie)
+            message = f"{context.cluster} has no member {name_or_id!r}; its members are {members}"
+            return Refuse(message, "specify the member by its name in etcd, or by its ID", Failure.MEMBER_NOT_FOUND)
+    return None
+
+
+def enough_voters_remain(status: ClusterStatus, context: StepContext) -> Refuse | None:
+    """Refuse if even a healthy cluster would lose quorum."""
+    remaining, total = len(_remaining(status, context).voters), len(status.voters)
+    if remaining >= quorum(total):
+        return None
+    if tolerance := total - quorum(total):
+        hint = f"stop at most {format_voter_count(tolerance)} at a time"
+    else:
+        hint = (
+            "plan for an outage, or grow the cluster to 3 voters first: "
+            f"`memberflow join {context.cluster} NAME --peer-url URL`"
+        )
+    message = f"{remaining} of {format_voter_count(total)} would remain, and quorum is {quorum(total)}"
+    return Refuse(message, hint, Failure.QUORUM_AT_RISK)
+
+
+def good_data_remains(status: ClusterStatus, context: StepContext) -> Refuse | None:
+    """Refuse if the quorum would depend on a diverged voter, which does not recover by itself."""
+    good = [m for m in _remaining(status, context).voters if m.id not in status.diverged]
+    if len(good) >= quorum(len(status.voters)) or status.lacks_revision_majority:
+        return None  # without a majority, a voter that is still starting may yet show which data is right
+    return refuse_if_diverged(status, context.cluster)
+
+
+def healthy_quorum_remains(status: ClusterStatus, context: StepContext) -> Wait | None:
+    """
+    Wait until a quorum of the remaining voters has passed the health check.
+
+    A voter that is up (via leader) does not count. A restarted voter acknowledges entries while it is still replaying
+    its log, but cannot serve a request until it has finished.
+    """
+    healthy, needed = _healthy(status, context), quorum(len(status.voters))
+    if len(healthy) >= needed:
+        return None
+    summary = f"{len(healthy)} of {format_voter_count(len(status.voters))} would remain healthy, and quorum is {needed}"
+    others = [m for m in _remaining(status, context).voters if m not in healthy]
+    hint = f"wait for {_names(others)} to become healthy; `memberflow status {context.cluster}` shows what to fix"
+    if endpoints_hint := hint_for_unreachable_voters(m for m in others if status.state(m) is State.UP_VIA_LEADER):
+        hint = f"{hint}. Unless it is still starting, {endpoints_hint}"
+    message = "; ".join(filter(None, (summary, describe_unhealthy_voters(status))))
+    return Wait(message, hint, code=Code.VOTERS_DIVERGED if status.diverged else unhealthy_voters_code(status))
+
+
+def connected_quorum_remains(status: ClusterStatus, context: StepContext) -> Wait | Refuse | None:
+    """
+    Wait until a quorum of the remaining healthy voters is fully connected.
+
+    One voter that reaches a quorum is not enough. If the leader stops, that voter may lack the latest entries and
+    cannot be elected, and those that have them cannot reach a quorum. One direction is enough for each pair, as in
+    `failure_tolerance`.
+    """
+    assert status.connectivity
+    without_metrics = set(status.connectivity.without_metrics)
+    healthy, needed = _healthy(status, context), quorum(len(status.voters))
+
+    def may_be_connected(first: Member, second: Member) -> bool:
+        reports = [(a.id, b.id) for a, b in ((first, second), (second, first)) if a.id not in without_metrics]
+        return not reports or not all(status.cannot_dial(*report) for report in reports)
+
+    def is_connected(first: Member, second: Member) -> bool:
+        return without_metrics.isdisjoint((first.id, second.id)) and may_be_connected(first, second)
+
+    if not _has_clique(healthy, needed, may_be_connected):
+        return _wait_for_peers(status, [pair for pair in combinations(healthy, 2) if not may_be_connected(*pair)])
+    if context.assume_connected or _has_clique(healthy, needed, is_connected):
+        return None
+    unchecked = _names(m for m in healthy if m.id in without_metrics)
+    message = f"cannot check the peer connectivity of {unchecked}: `/metrics` is unavailable at the client URL"
+    hint = "give the worker access to `/metrics`, or check the peer connections yourself and use --assume-connected"
+    # If no member serves the page, that is the configuration rather than a slow response.
+    verdict = Refuse if without_metrics >= status.statuses.keys() else Wait
+    return verdict(message, hint, code=Code.PEER_CONNECTIVITY_UNKNOWN)
+
+
+def _has_clique(voters: Sequence[Member], size: int, is_connected: Callable[[Member, Member], bool]) -> bool:
+    """Return whether `size` of the voters are all connected to each other."""
+    if len(voters) < size:
+        return False
+    broken = next((pair for pair in combinations(voters, 2) if not is_connected(*pair)), None)
+    return not broken or any(_has_clique([m for m in voters if m != end], size, is_connected) for end in broken)
+
+
+def _wait_for_peers(status: ClusterStatus, pairs: Sequence[tuple[Member, Member]]) -> Wait:
+    problems = "; ".join(f"{_names(pair)} cannot reach each other" for pair in pairs)
+    members = dict.fromkeys(member for pair in pairs for member in pair)
+    # A member that has moved still dials the others, so it looks healthy, but none of them can dial it.
+    moved = [m for m in members if all(status.cannot_dial(i, m.id) for i in status.statuses.keys() - {m.id})]
+    commands = [f"`{member_update_command(m)}` for {m.name}" for m in sorted(moved, key=lambda m: m.name)]
+    update = join_words(commands) or "`etcdctl member update`"
+    hint = f"open the peer ports between them or, if a member's address has changed, run {update}"
+    return Wait(f"the remaining voters could not form a quorum: {problems}", hint, code=Code.PEERS_DISCONNECTED)
+
+
+def _find(status: ClusterStatus, name_or_id: str) -> list[Member]:
+    # An empty name, such as an unset shell variable, would match a member that has never started.
+    return [m for m in find_members(status, name_or_id) if name_or_id and not m.is_zombie]
+
+
+def _remaining(status: ClusterStatus, context: StepContext) -> ClusterStatus:
+    return status.without(*(m.id for name_or_id in context.stopping for m in _find(status, name_or_id)))
+
+
+def _healthy(status: ClusterStatus, context: StepContext) -> list[Member]:
+    """Return the remaining voters that have passed the health check. Divergence is decided among all voters."""
+    return [m for m in _remaining(status, context).voters if status.state(m) is State.HEALTHY]
+
+
+def _names(members: Iterable[Member]) -> str:
+    return join_words(sorted(m.name or m.id for m in members))

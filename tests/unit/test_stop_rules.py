@@ -1,0 +1,106 @@
+"""Tests for the rules of `memberflow ok-to-stop`."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+from status_builders import cluster, learner, voter
+
+from memberflow.membership.model.failure_tolerance import peer_connectivity_warnings
+from memberflow.membership.model.verdicts import Ready, Refuse, Wait
+from memberflow.membership.reasons.codes import Code
+from memberflow.membership.reasons.failures import Failure
+from memberflow.membership.rules.guards import evaluate_stop
+
+
+def checked(voters=3, *extra, down=(), **changes):
+    """Return a status in which every voter that is not in `down` has taken part in the health check."""
+    revisions = {str(number): 7 for number in range(1, voters + 1) if str(number) not in down}
+    return cluster(voters, *extra, down=down, **{"revisions": revisions, **changes})
+
+
+def partitioned(*pairs):
+    return tuple(direction for a, b in pairs for direction in ((a, b), (b, a)))
+
+
+BEHIND = {"revision_conflicts": (("3", "1"), ("3", "2"))}
+
+
+@pytest.mark.parametrize(
+    ("status", "members"),
+    [
+        pytest.param(checked(), ["etcd-1"], id="leader"),
+        pytest.param(checked(), ["etcd-2", "2"], id="one member named twice"),
+        pytest.param(checked(5), ["etcd-1", "etcd-2"], id="two of five"),
+        pytest.param(checked(5, stalled=("5",)), ["etcd-1"], id="one of five is stalled"),
+        pytest.param(checked(down=("3",)), ["etcd-3"], id="dead voter"),
+        pytest.param(checked(**BEHIND), ["etcd-3"], id="diverged voter"),
+        pytest.param(checked(1, learner()), ["etcd-9"], id="learner"),
+        pytest.param(checked(down=("1",), up_via_leader=("1",)), ["etcd-1"], id="leader that the worker cannot reach"),
+        pytest.param(checked(disconnected=(("1", "2"),)), ["etcd-3"], id="one direction"),
+        pytest.param(checked(without_metrics=("3",)), ["etcd-3"], id="only the stopped member lacks metrics"),
+        pytest.param(checked(5, disconnected=partitioned("12")), ["etcd-5"], id="three of four are connected"),
+    ],
+)
+def test_stop_is_allowed(status, members):
+    assert evaluate_stop(status, members) == Ready()
+
+
+@pytest.mark.parametrize(
+    ("status", "code"),
+    [
+        (checked(down=("3",)), Code.VOTER_DOWN),
+        (checked(4, down=("3",)), Code.VOTER_DOWN),
+        (checked(3, learner(), down=("3",)), Code.VOTER_DOWN),
+        (checked(down=("3",), up_via_leader=("3",)), Code.VOTER_UNREACHABLE),
+        (checked(down=("3",), unknown_voters=("3",)), Code.VOTER_UNREACHABLE),
+        (checked(revisions={"1": 7, "2": 7}), Code.VOTER_UNREACHABLE),
+        (checked(stalled=("3",)), Code.MEMBER_STALLED),
+        (checked(disconnected=partitioned("23")), Code.PEERS_DISCONNECTED),
+        (checked(5, disconnected=partitioned("23", "24", "34")), Code.PEERS_DISCONNECTED),  # all reach only etcd-5
+        (checked(without_metrics=("3",)), Code.PEER_CONNECTIVITY_UNKNOWN),
+        (checked(leader=""), Code.NO_LEADER),
+        (checked(list_conflicts=("3 lists 4",)), Code.MEMBER_LISTS_DIFFER),
+        (replace(checked(), connectivity=None), Code.CHECKING_STATUS),
+        (replace(checked(), health=None), Code.CHECKING_STATUS),
+    ],
+)
+def test_stop_has_to_wait(status, code):
+    verdict = evaluate_stop(status, ["etcd-1"])
+    assert (type(verdict), verdict.code) == (Wait, code)
+
+
+@pytest.mark.parametrize(
+    ("status", "members", "code"),
+    [
+        (checked(1), ["etcd-1"], Failure.QUORUM_AT_RISK),
+        (checked(2), ["etcd-2"], Failure.QUORUM_AT_RISK),
+        (checked(), ["etcd-1", "etcd-2"], Failure.QUORUM_AT_RISK),
+        (checked(**BEHIND), ["etcd-1"], Failure.DATA_DIVERGED),
+        (checked(without_metrics=("1", "2", "3")), ["etcd-1"], Code.PEER_CONNECTIVITY_UNKNOWN),
+        (checked(5), ["etcd-1", "etcd-7"], Failure.MEMBER_NOT_FOUND),
+        (checked(3, learner("")), [""], Failure.MEMBER_NOT_FOUND),
+        (checked(3, replace(voter(4), is_zombie=True)), ["etcd-4"], Failure.MEMBER_NOT_FOUND),
+        (checked(3, learner("etcd-1")), ["etcd-1"], Failure.AMBIGUOUS_MEMBER),
+    ],
+)
+def test_stop_is_refused_if_waiting_cannot_help(status, members, code):
+    verdict = evaluate_stop(status, members)
+    assert (type(verdict), verdict.code, bool(verdict.hint)) == (Refuse, code, True)
+
+
+def test_assume_connected_replaces_only_missing_evidence():
+    assert evaluate_stop(checked(without_metrics=("1", "2", "3")), ["1"], assume_connected=True) == Ready()
+    for status in (
+        checked(disconnected=partitioned("23")),
+        checked(without_metrics=("3",), disconnected=(("2", "3"),)),
+    ):
+        assert evaluate_stop(status, ["1"], assume_connected=True).code == Code.PEERS_DISCONNECTED
+
+
+def test_two_moved_voters_are_told_to_update_their_peer_urls():
+    status = checked(disconnected=(*partitioned("12"), ("3", "1"), ("3", "2")))
+    status_hints = " ".join(warning.hint for warning in peer_connectivity_warnings(status))
+    for hint in (evaluate_stop(status, ["etcd-3"]).hint, status_hints):
+        assert [f"`etcdctl member update {i} " in hint for i in "123"] == [True, True, False]
