@@ -15,7 +15,7 @@ from memberflow.cli.terminal import error_to_json, output_mode, print_failure, p
 from memberflow.client.errors import DONE, FAILED, INTERRUPTED, USAGE, CommandError, exit_immediately
 
 for command in COMMANDS:
-    import_module(f"memberflow.cli.{command}")
+    import_module(f"memberflow.cli.{command.replace('-', '_')}")
 
 
 def run_command() -> None:

@@ -12,7 +12,10 @@ from pathlib import Path
 import pytest
 import yaml
 from provisioning import EXAMPLES, PAGE, ROOT, documented_command, run
+from rollout import OUTAGE, Rollout
 
+from support.checks.write_load import WriteLoad
+from support.faults.disks import make_leader
 from support.harness.core import LOOSE, follower
 from support.harness.etcd_tools import skip_unavailable
 
@@ -22,6 +25,7 @@ ANSIBLE = EXAMPLES / "ansible"
 VERSIONS = {"2.14": ["ansible-core==2.14.*"], "2.19": ["ansible-core==2.19.*", "ansible-lint==26.*"]}
 [INVENTORY] = re.findall(r"^```yaml\n(.*?)^```", PAGE, re.MULTILINE | re.DOTALL)
 [PLAYBOOK_COMMAND] = re.findall(r"^ansible-playbook .*members$", PAGE, re.MULTILINE)
+[RESTART_COMMAND] = re.findall(r"^ansible-playbook .*", (ROOT / "docs" / "maintenance.md").read_text(), re.MULTILINE)
 # Run as `nobody`, who may write only its own files but read all, because the tools are in root's directories.
 AS_NOBODY = ("setpriv", "--reuid=65534", "--regid=65534", "--clear-groups", "--inh-caps=+dac_read_search")
 AS_NOBODY = (*AS_NOBODY, "--ambient-caps=+dac_read_search")
@@ -185,3 +189,47 @@ def test_playbook_moves_only_voter_with_clients_updated(ansible, host, harness):
     assert (refused.code, "`member_clients_updated`" in refused.stdout) == (2, True), refused
     allowed = playbook.run("--check", member_replaces=old_id, member_clients_updated=True)
     assert allowed.code == 0, allowed
+
+
+def run_restart_playbook(ansible, host, cluster, **variables):
+    """Run the playbook with one local host per member. Programs in the host's directory take precedence."""
+    variables |= {"ansible_connection": "local", "ansible_python_interpreter": sys.executable}
+    hosts = {member.name: {"member_service": member.name} for member in cluster.members}
+    inventory = {"etcd": {"hosts": hosts, "vars": {"member_cluster": cluster.name, **variables}}}
+    (host.directory / "inventory.yml").write_text(yaml.safe_dump(inventory))
+    env = {
+        "PATH": f"{host.directory}:{ansible['PATH']}:{host.env['PATH']}",
+        "ANSIBLE_COLLECTIONS_PATH": ansible["ANSIBLE_COLLECTIONS_PATH"],
+        "HOME": str(host.directory),
+        "LC_ALL": "C.UTF-8",
+    }
+    return host.run(*shlex.split(RESTART_COMMAND), cwd=host.directory, timeout=400, **env)
+
+
+@pytest.mark.parametrize("is_gated", [True, False], ids=["gated", "control"])
+@pytest.mark.parametrize(("ansible", "size"), [("2.14", 3), ("2.19", 5)], indirect=["ansible"], scope="session")
+def test_rolling_restart_keeps_quorum_only_with_the_gate(ansible, size, is_gated, host, harness):
+    """The control runs the same playbook with a `memberflow` that always succeeds."""
+    cluster = harness.cluster(size, fresh=True, stable=False)
+    cluster.single_use = True
+    make_leader(cluster, cluster.members[1])
+    if not is_gated:
+        (host.directory / "memberflow").symlink_to(shutil.which("true"))
+    with WriteLoad(cluster) as load, (rollout := Rollout(cluster, load)).serve(host.directory / "systemctl"):
+        result = run_restart_playbook(ansible, host, cluster)
+    assert (result.code, rollout.restarted) == (0, [member.name for member in cluster.members]), result
+    assert rollout.stopped_writes[:1] == ([] if is_gated else ["etcd-2"]), load.gaps
+    assert (max(load.gaps, default=0) < OUTAGE) == is_gated, load.gaps
+
+
+def test_rolling_restart_ends_at_first_host_that_may_not_be_stopped(ansible, host, harness):
+    """The first member does not recover, because it stays slow for longer than the timeout."""
+    cluster = harness.cluster(fresh=True, stable=False)
+    cluster.single_use = True
+    tasks = host.directory / "maintenance.yml"
+    tasks.write_text(yaml.safe_dump([{"ansible.builtin.command": f"touch {host.directory}/{{{{ member_service }}}}"}]))
+    variables = {"member_stop_timeout": "0s", "member_maintenance_tasks": str(tasks), "member_assume_connected": True}
+    with WriteLoad(cluster) as load, (rollout := Rollout(cluster, load)).serve(host.directory / "systemctl"):
+        result = run_restart_playbook(ansible, host, cluster, **variables)
+    assert (result.code, "not OK to stop etcd-2" in result.stdout) == (2, True), result
+    assert rollout.restarted == [path.name for path in host.directory.glob("etcd-?")] == ["etcd-1"]

@@ -25,6 +25,8 @@ class Code(StrEnum):
     MEMBER_LISTS_DIFFER = "MemberListsDiffer"
     #: At least one voter is down.
     VOTER_DOWN = "VoterDown"
+    #: The cluster has fewer voters than `min_voters`, as after a replacement that failed halfway.
+    BELOW_MIN_VOTERS = "BelowMinVoters"
     #: A member is running, but does not keep up with the log. Its disk may be hung, or it is being defragmented.
     MEMBER_STALLED = "MemberStalled"
     #: The voters are at different revisions after applying the same log, so their data differs.
@@ -110,9 +112,11 @@ class Code(StrEnum):
     QUEUED = "Queued"
     #: The cluster lock is in its grace period, because its last holder was terminated.
     LOCK_GRACE_PERIOD = "LockGracePeriod"
+    #: The worker could not read the cluster lock from Temporal, so a change may hold it.
+    LOCK_UNKNOWN = "LockUnknown"
     #: The change, or the cluster lock, is paused in Temporal.
     PAUSED = "Paused"
-    #: The change is waiting for another change to finish.
+    #: A change, or `ok-to-stop`, is waiting for another change to finish.
     AWAITING_OTHER_CHANGE = "AwaitingOtherChange"
     #: The change is waiting for `memberflow resume`.
     AWAITING_APPROVAL = "AwaitingApproval"

@@ -19,13 +19,13 @@ from support.harness.core import Cluster, eventually
 from support.harness.etcd_tools import skip_unavailable
 
 
-def hung_disk(member: LocalMember) -> AbstractContextManager[None]:
-    """Hold the member's `fdatasync` calls until the block exits."""
-    return _held_syscalls(member, "fdatasync")
+def hung_disk(member: LocalMember, seconds: int = 600) -> AbstractContextManager[None]:
+    """Hold each of the member's `fdatasync` calls for `seconds`, or until the block exits."""
+    return _held_syscalls(member, "fdatasync", seconds=seconds)
 
 
 @contextmanager
-def _held_syscalls(member: LocalMember, names: str, *options: str) -> Iterator[None]:
+def _held_syscalls(member: LocalMember, names: str, *options: str, seconds: int = 600) -> Iterator[None]:
     """Hold these system calls until the block exits. Requires strace, and permission to trace."""
     if not shutil.which("strace"):
         skip_unavailable("strace is not installed")
@@ -36,7 +36,7 @@ def _held_syscalls(member: LocalMember, names: str, *options: str) -> Iterator[N
         "-qqf",
         "-o/dev/null",
         f"-etrace={names}",
-        f"-einject={names}:delay_enter=600s",
+        f"-einject={names}:delay_enter={seconds}s",
         *options,
         f"-p{pid}",
     ]

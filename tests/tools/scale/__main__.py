@@ -3,6 +3,7 @@ Measure the resource usage of waiting joins: `make scale`, or `make scale JOINS=
 
 Temporal and the worker are real. The etcd clusters are single-voter fakes in this process, and the new members never
 start. Each row is measured for `--window` seconds, after the joins have been waiting for `--warmup` seconds.
+Finally, `status.py` measures `memberflow status` with many clusters.
 """
 
 from __future__ import annotations
@@ -17,6 +18,7 @@ import time
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
+from tools.scale.status import measure_status
 from tools.scale.testbed import FIRST_PEER_PORT, WAIT_TIMEOUT, Snapshot, Testbed, wait_until, wait_until_closed
 
 # The frontend's counters of requests that were throttled (for example with BusyWorkflow) and of those that timed out.
@@ -136,6 +138,7 @@ async def print_table(options: argparse.Namespace) -> None:
     rows = [(joins, False) for joins in options.joins] + [(joins, True) for joins in options.queued]
     for joins, queued in rows:
         print("| " + " | ".join(await measure(joins, options, queued=queued)) + " |", flush=True)
+    print(f"\n{await measure_status()}")
 
 
 def main() -> int:

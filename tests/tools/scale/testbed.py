@@ -62,14 +62,15 @@ class Testbed:
         self.worker = WorkerProcess(self.directory, self.server.address, self.directory / "clusters.toml")
         self.joins: list[JoinHandle] = []
 
-    async def start(self) -> None:
+    async def start(self, more_tables: str = "") -> None:
+        """Start everything. `more_tables` is appended to the worker's clusters file."""
         await self.etcd.start()
         tables = (
             f'[clusters.{c.name}]\nendpoints = ["{c.url}"]\n'
             f'[clusters.{c.name}.policy]\nstart_timeout = "24h"\nchange_timeout = "48h"\n'
             for c in self.etcd.clusters
         )
-        (self.directory / "clusters.toml").write_text("".join(tables))
+        (self.directory / "clusters.toml").write_text("".join(tables) + more_tables)
         self.client: Client = await self.server.start(quiet_runtime())
         self.worker.start()
         await wait_until(lambda: "worker started" in self.worker.log_text(), "the worker to start")

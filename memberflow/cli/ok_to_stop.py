@@ -1,0 +1,159 @@
+"""The `memberflow ok-to-stop` command."""
+
+from __future__ import annotations
+
+import time
+from datetime import timedelta
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+
+from memberflow.cli.app import INSPECT, app, examples, run
+from memberflow.cli.options import Cluster, Json, Output, parse_duration_option
+from memberflow.cli.terminal import error_to_json, print_hint, print_stderr, print_stdout, print_structured
+from memberflow.client.errors import DONE, REFUSED, UNAVAILABLE, USAGE, CommandError, to_command_error
+from memberflow.membership.reasons.lists import join_words
+
+if TYPE_CHECKING:
+    from temporalio.client import Client
+
+    from memberflow.membership.model.verdicts import Verdict, Wait
+    from memberflow.settings import Settings
+
+# Seconds between the end of one check and the start of the next.
+_POLL_INTERVAL = 2.0
+
+
+@app.command(
+    rich_help_panel=INSPECT,
+    epilog=examples(
+        "memberflow ok-to-stop prod etcd-2 && systemctl reboot",
+        "memberflow ok-to-stop prod etcd-2 etcd-5 --timeout 10m",
+    ),
+)
+def ok_to_stop(
+    cluster: Cluster,
+    members: Annotated[list[str], typer.Argument(metavar="MEMBER...", help="Names or IDs of the members to stop.")],
+    timeout: Annotated[
+        timedelta | None,
+        typer.Option(
+            "--timeout",
+            parser=parse_duration_option,
+            metavar="DURATION",
+            help="Keep checking for this long, unless waiting cannot help.",
+        ),
+    ] = None,
+    assume_connected: Annotated[
+        bool,
+        typer.Option(
+            "--assume-connected", help="Assume that voters whose /metrics is unavailable can reach each other."
+        ),
+    ] = False,
+    output: Output = None,
+    json: Json = False,
+) -> None:
+    """
+    Check whether the cluster keeps its quorum with these members stopped.
+
+    Exits with code 0 if it does, and with code 5 if it may not or a change is open. Any other code means that the check
+    could not be made.
+
+    The result is advice, not a reservation: two callers can both get a yes, so run one rollout at a time.
+    """
+    seconds = timeout.total_seconds() if timeout else 0.0
+    run(_ok_to_stop(cluster, members, seconds, assume_connected=assume_connected), json=json, output=output)
+
+
+async def _ok_to_stop(cluster: str, members: list[str], timeout: float, *, assume_connected: bool) -> int:
+    result, names = {"cluster": cluster, "members": members}, join_words(members)
+    try:
+        await _wait_until_ok(cluster, members, timeout, assume_connected=assume_connected)
+    except CommandError as error:
+        print_structured({**result, "ok": False, **error_to_json(error)})
+        raise
+    if not print_structured({**result, "ok": True}):
+        print_stdout(f"OK to stop {names}: {cluster} keeps its quorum.")
+    return DONE
+
+
+async def _wait_until_ok(cluster: str, members: list[str], timeout: float, *, assume_connected: bool) -> None:
+    """Return once the members may be stopped. Raises CommandError if that cannot happen, or after `timeout` seconds."""
+    import asyncio
+
+    from temporalio.service import RPCError
+
+    from memberflow.cli.session import connect_with_worker
+    from memberflow.membership.model.verdicts import Refuse, Wait
+    from memberflow.membership.reasons.errors import ClusterUnreachable
+    from memberflow.membership.reasons.failures import Failure
+
+    deadline, connection, reported = time.monotonic() + timeout, None, ""
+    while True:
+        try:
+            connection = connection or await connect_with_worker()
+            verdict = await _evaluate(*connection, cluster, members, assume_connected=assume_connected)
+        except (CommandError, RPCError) as cause:
+            # The previous host's restart may have caused an election, or taken a worker or Temporal down with it.
+            error = to_command_error(cause)
+            may_pass = error.code == UNAVAILABLE or error.reason_code in (ClusterUnreachable.__name__, "TimeoutError")
+        else:
+            if not isinstance(verdict, Wait | Refuse):
+                return
+            if verdict.code in (Failure.MEMBER_NOT_FOUND, Failure.AMBIGUOUS_MEMBER):
+                raise CommandError(USAGE, str(verdict), verdict.hint, verdict.code)
+            error = CommandError(
+                REFUSED, f"not OK to stop {join_words(members)}: {verdict}", verdict.hint, verdict.code
+            )
+            may_pass = isinstance(verdict, Wait)
+        remaining = deadline - time.monotonic()
+        if not may_pass or remaining <= 0:
+            raise error
+        if error.message != reported:
+            reported = error.message
+            print_stderr(f"Waiting: {error.message}", 2)
+            print_hint(error.hint, indent=2)
+        await asyncio.sleep(min(_POLL_INTERVAL, remaining))
+
+
+async def _evaluate(
+    client: Client, settings: Settings, cluster: str, members: list[str], *, assume_connected: bool
+) -> Verdict:
+    """Check the cluster once. Raises CommandError or RPCError if its status or its open changes cannot be read."""
+    from memberflow.client.changes import find_open_changes
+    from memberflow.client.inspect import inspect
+    from memberflow.membership.model.verdicts import Wait
+    from memberflow.membership.reasons.codes import Code
+    from memberflow.membership.reasons.failures import Failure
+    from memberflow.membership.rules.guards import evaluate_stop
+
+    # The changes are listed before the status check and the lock is read after it, to cover one that ends or starts.
+    changes, visibility_error = await find_open_changes(client, cluster)
+    inspection = await inspect(client, settings, cluster)
+    verdict = evaluate_stop(inspection.status, members, assume_connected=assume_connected, cluster_name=cluster)
+    if getattr(verdict, "code", "") in (Failure.MEMBER_NOT_FOUND, Failure.AMBIGUOUS_MEMBER):
+        return verdict
+    lock = inspection.lock
+    if change_id := (lock and lock.holder) or next((change.workflow_id for change in changes), ""):
+        return _wait_for_change(cluster, change_id)
+    if lock is None:
+        raise _lookup_error("the worker could not read the cluster lock from Temporal", Code.LOCK_UNKNOWN)
+    if visibility_error:
+        raise _lookup_error(visibility_error, Code.VISIBILITY_UNAVAILABLE)
+    if lock.in_grace_period:
+        message = "a change has just ended abruptly, and its last request may still reach etcd"
+        return Wait(message, "try again in a minute, or use --timeout", code=Code.LOCK_GRACE_PERIOD)
+    return verdict
+
+
+def _wait_for_change(cluster: str, workflow_id: str) -> Wait:
+    from memberflow.membership.model.verdicts import Wait
+    from memberflow.membership.reasons.codes import Code
+    from memberflow.messages.ids import describe_change
+
+    hint = f"wait for it to finish: `memberflow watch {cluster}`"
+    return Wait(f"{describe_change(workflow_id)} is in progress", hint, code=Code.AWAITING_OTHER_CHANGE)
+
+
+def _lookup_error(cause: str, code: str) -> CommandError:
+    message = f"cannot tell whether a change is open: {cause} ({code})"
+    return CommandError(UNAVAILABLE, message, "check Temporal: `memberflow doctor`", code)

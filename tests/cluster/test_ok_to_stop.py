@@ -1,0 +1,135 @@
+"""`memberflow ok-to-stop` on real clusters, and the procedures of docs/maintenance.md that depend on it."""
+
+from __future__ import annotations
+
+import re
+import shlex
+import subprocess
+from pathlib import Path
+
+import trustme
+
+from memberflow.local.processes import free_port
+from memberflow.membership.reasons.codes import Code
+from memberflow.membership.reasons.failures import Failure
+from support.checks.write_load import WriteLoad
+from support.harness.core import eventually, follower
+from support.harness.etcd_tools import tool
+from support.harness.relay import Fault
+
+PAGE = (Path(__file__).parents[2] / "docs" / "maintenance.md").read_text()
+# The two commands of "Change the peer URLs".
+GATE, MEMBER_UPDATE = re.findall(r"^   ```sh\n   (.+)\n", PAGE, re.MULTILINE)
+
+
+def ask(cluster, *args):
+    """Return the exit code and the reason code."""
+    result = cluster.harness.run("ok-to-stop", cluster.name, *args, "--json")
+    assert result.json["ok"] == (result.code == 0), result
+    assert result.json["ok"] or result.json["hint"], result
+    return result.code, result.json.get("reason_code")
+
+
+def stop_when_allowed(cluster, member):
+    result = cluster.harness.run(*GATE.replace("prod etcd-1", f"{cluster.name} {member.name}").split()[1:])
+    assert (result.code, result.stdout) == (0, f"OK to stop {member.name}: {cluster.name} keeps its quorum.\n"), result
+    member.stop()
+
+
+def etcdctl(command, through):
+    arguments = [tool("etcdctl"), f"--endpoints={through.client_url}", *shlex.split(command)[1:]]
+    subprocess.run(arguments, check=True, timeout=30)
+
+
+def test_only_the_dead_voter_may_be_stopped_until_it_is_back(harness):
+    cluster = harness.cluster(fresh=True, stable=False)
+    leader, dead = cluster.leader(), follower(cluster)
+    assert ask(cluster, leader.name, "--timeout", "30s") == (0, None)
+    assert ask(cluster, leader.name, dead.name, "--timeout", "1h") == (5, Failure.QUORUM_AT_RISK)
+    assert ask(cluster, "etcd-7", "--timeout", "1h") == (2, Failure.MEMBER_NOT_FOUND)
+    dead.kill()
+    assert ask(cluster, dead.name) == (0, None)
+    assert ask(cluster, leader.name, "--timeout", "3s") == (5, Code.VOTER_DOWN)
+    waiting = harness.command("ok-to-stop", cluster.name, leader.name, "--timeout", "1m")
+    eventually(lambda: f"{dead.name} is down" in waiting.stderr_so_far(), "the command to report its wait")
+    leader.kill()
+    eventually(lambda: "ClusterUnreachable" in waiting.stderr_so_far(), "the command to report the loss of quorum")
+    assert ask(cluster, dead.name) == (1, "ClusterUnreachable")
+    leader.start()
+    cluster.revive(dead)
+    assert waiting.wait().code == 0
+
+
+def test_missing_evidence_means_no(harness):
+    cluster = harness.cluster()
+    leader = cluster.leader()
+    cluster.inject(Fault("GET /metrics", "refuse", times=None))
+    assert ask(cluster, leader.name, "--timeout", "1h") == (5, Code.PEER_CONNECTIVITY_UNKNOWN)
+    assert ask(cluster, leader.name, "--assume-connected") == (0, None)
+    cluster.clear_faults()
+    cluster.hide(follower(cluster))
+    assert ask(cluster, leader.name, "--assume-connected") == (5, Code.VOTER_UNREACHABLE)
+
+
+def test_open_change_means_no_and_a_terminated_lock_only_for_its_grace_period(harness):
+    cluster = harness.cluster(fresh=True)
+    join = cluster.join(cluster.new_member())
+    join.member_env()
+    assert ask(cluster, "etcd-1") == (5, Code.AWAITING_OTHER_CHANGE)
+    harness.terminate(cluster.lock_id)
+    assert ask(cluster, "etcd-1") == (5, Code.AWAITING_OTHER_CHANGE)
+    harness.terminate(cluster.workflow_id(join.new))
+    assert ask(cluster, "etcd-1") == (5, Code.LOCK_GRACE_PERIOD)
+    assert ask(cluster, "etcd-1", "--timeout", "45s") == (0, None)
+
+
+def test_rollout_to_new_addresses_is_stopped_before_the_third_member(harness):
+    """The first two come back without `member update`, and look healthy. The hint's commands let the rollout finish."""
+    cluster = harness.cluster(fresh=True, stable=False)
+    cluster.single_use = True
+    *moved, last = cluster.members
+    by_id = {cluster.id_of(member): member for member in moved}
+    for member in moved:
+        stop_when_allowed(cluster, member)
+        member.peer_port = free_port()
+        cluster.revive(member)
+
+    def refusal():
+        result = harness.run("ok-to-stop", cluster.name, last.name, "--json")
+        assert result.code != 0, result
+        commands = re.findall(r"`(etcdctl member update (\w+) \S+)`", result.json["hint"])
+        return result.json["reason_code"] == Code.PEERS_DISCONNECTED and len(commands) == 2 and commands
+
+    for command, member_id in eventually(refusal, "a hint for each moved member"):
+        etcdctl(command.replace("URL", by_id[member_id].peer_url), through=last)
+    stop_when_allowed(cluster, last)
+    assert cluster.accepts_writes()
+
+
+def test_peer_urls_move_from_http_to_https(harness, tmp_path):
+    authority = trustme.CA()
+    authority.cert_pem.write_to_path(tmp_path / "ca.pem")
+    authority.issue_cert("127.0.0.1").private_key_and_cert_chain_pem.write_to_path(tmp_path / "peer.pem")
+    files = {"cert-file": "peer.pem", "key-file": "peer.pem", "trusted-ca-file": "ca.pem"}
+    tls_flags = (*(f"--peer-{flag}={tmp_path / file}" for flag, file in files.items()), "--peer-client-cert-auth")
+    cluster = harness.cluster(fresh=True, stable=False)
+    cluster.single_use = True
+    members = list(cluster.members)
+    join = ("join", cluster.name, "etcd-4", "--peer-url", f"https://127.0.0.1:{free_port()}", "--dry-run")
+    assert "docs/maintenance.md" in harness.run(*join).stdout
+    with WriteLoad(cluster) as load:
+        for member in members:
+            stop_when_allowed(cluster, member)
+            member.flags = tls_flags
+            member.start()
+        for number, member in enumerate(members):
+            member_id, member.peer = cluster.id_of(member), f"https://127.0.0.1:{member.peer_port}"
+            stop_when_allowed(cluster, member)
+            command = MEMBER_UPDATE.replace("c0c22f74673f6ad", member_id).replace("https://10.0.0.11:2380", member.peer)
+            etcdctl(command, through=members[number - 1])
+            member.flags += (f"--listen-peer-urls={member.peer}", f"--initial-advertise-peer-urls={member.peer}")
+            member.start()
+        assert ask(cluster, members[0].name, "--timeout", "30s") == (0, None)
+    load.check()
+    assert {url for entry in cluster.member_list() for url in entry.peerURLs} == {m.peer for m in members}
+    assert harness.run(*join).code == 0
