@@ -104,6 +104,7 @@ bench: $(UV)
 	PYTHONPATH=tests $(RUN) python tests/tools/bench.py
 
 # Measure the resource usage of waiting joins: JOINS on separate clusters, and QUEUED joins on a single cluster.
+# Then measure the duration of `memberflow status` with 100 clusters.
 JOINS ?= 300
 QUEUED ?= 100
 WARMUP ?= 30

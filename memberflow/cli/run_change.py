@@ -34,7 +34,7 @@ from memberflow.client.start import start
 from memberflow.messages.apply import ApplyRequest
 from memberflow.messages.ids import describe_change, parse_change_id
 from memberflow.messages.outcomes import SUCCESSES, Outcome
-from memberflow.messages.requests import ChangeRequest
+from memberflow.messages.requests import ChangeRequest, ReplaceRequest
 from memberflow.settings import Settings
 
 #: Called after every poll. It may return a detail line for the step that adds the learner.
@@ -100,7 +100,10 @@ async def start_and_follow(
         handle, attached = await start(client, settings, request)
     env_writer.is_attached = attached
     if no_wait:
-        return print_outcome(_pending_outcome(await read_change_status(client, handle)), DONE)
+        outcome = _pending_outcome(await read_change_status(client, handle))
+        if isinstance(request, ReplaceRequest) and not outcome.old_member:  # no worker has reported it yet
+            outcome = outcome.model_copy(update={"old_member": request.old})
+        return print_outcome(outcome, DONE)
 
     def is_added(status: ChangeStatus) -> bool:
         return until_added is not None and not status.end and env_writer.is_added(status, until_added)
@@ -236,7 +239,7 @@ def describe_outcome(outcome: Outcome) -> str:
     """Describe an outcome: the result, followed by the reason for a failure or by the size of the cluster."""
     kind, operation = outcome.outcome, parse_change_id(outcome.workflow_id)[1]
     change = describe_change(outcome.workflow_id)
-    old = outcome.old_member or (outcome.member if operation == "remove" else "the old member")
+    old = outcome.old_member or (outcome.member if operation == "remove" else "a member")
     if operation == "replace":
         change = f"the replacement of {old} with {outcome.member}"
     elif operation == "remove":

@@ -21,6 +21,8 @@ class DedicatedWorker:
         self.env = {**harness.env, "MEMBERFLOW_TASK_QUEUE": self.queue}
         self.file = folder / "clusters.toml"
         self.write(self.cluster)
+        #: The address at which the next worker connects to Temporal.
+        self.address = harness.server.address
         self._folder = folder
         self._cluster_worker: WorkerProcess | None = None
         self.worker = self._worker()
@@ -32,7 +34,7 @@ class DedicatedWorker:
 
     def _worker(self, *args: str) -> WorkerProcess:
         env = {"MEMBERFLOW_TASK_QUEUE": self.queue}
-        return WorkerProcess(self._folder, self.harness.server.address, self.file, env, *args)
+        return WorkerProcess(self._folder, self.address, self.file, env, *args)
 
     def start(self) -> None:
         self.worker = self._worker()

@@ -50,7 +50,7 @@ def rejecting_proxy(address: str, **refused: grpc.StatusCode) -> Iterator[tuple[
     request_counts: Counter[str] = Counter()
     with grpc.insecure_channel(address) as channel:
         server = grpc.server(
-            futures.ThreadPoolExecutor(8), handlers=[_RejectingHandler(channel, refused, request_counts)]
+            futures.ThreadPoolExecutor(32), handlers=[_RejectingHandler(channel, refused, request_counts)]
         )
         port = server.add_insecure_port("127.0.0.1:0")
         server.start()

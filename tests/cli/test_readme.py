@@ -1,4 +1,4 @@
-"""Replacing a dead member in a cluster with TLS prints the output that the README shows."""
+"""Replacing a dead member and adding one in a cluster with TLS print the output that the README shows."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from support.harness.core import eventually
 from support.harness.secure_cluster import SecureCluster
 
 ROOT = Path(__file__).parents[2]
-PAGES = "".join((ROOT / page).read_text() for page in ("README.md", "docs/clients.md"))
+PAGES = "".join((ROOT / page).read_text() for page in ("README.md", "docs/clients.md", "docs/maintenance.md"))
 DEV_SERVER_NOTICE = "Starting a local Temporal dev server and a worker. They stop when idle."
 # The lines of a transcript that go to stderr. All others go to stdout.
 STDERR_LINE = re.compile(
@@ -52,23 +52,29 @@ def machine(harness, cluster):
 
 def test_output_matches_readme(machine, cluster):
     """Apart from addresses, IDs and durations, stdout matches exactly. stderr may have extra lines about retries."""
-    new_member, env_file = cluster.new_member("etcd-4"), machine.state / "join.env"
-    cluster.members.append(new_member)
+    new_members, env_file = (
+        {name: cluster.new_member(name) for name in ("etcd-4", "etcd-5")},
+        machine.state / "join.env",
+    )
+    cluster.members += new_members.values()
     substitutions = {
         **{f"https://10.0.0.1{number}:2379": m.client_url for number, m in enumerate(cluster.members, 1)},
-        "https://10.0.0.14:2380": new_member.peer_url,
+        **{f"https://10.0.0.1{name[-1]}:2380": member.peer_url for name, member in new_members.items()},
         "d283f2918b8c5791": next(m.id for m in cluster.check_status().members if m.name == "etcd-3"),
         "/etc/memberflow/clusters.toml": machine.env["MEMBERFLOW_CLUSTERS"],
         "join.env": str(env_file),
     }
     subcommands = []
-    for transcript in transcripts():
+    join, *others = transcripts()
+    for transcript in (*others, join):  # the join needs a cluster that is registered and healthy
         command, output = (re.sub("|".join(substitutions), lambda m: substitutions[m[0]], text) for text in transcript)
         arguments = shlex.split(command)[1:]
+        if "--env-file" in arguments:
+            env_file.unlink(missing_ok=True)
         running = machine.command(*arguments)
-        if arguments[0] == "watch":
-            eventually(lambda running=running: "[3/5]" in running.stderr_so_far(), "watch to show the current step")
-            new_member.start(dict(line.split("=", 1) for line in env_file.read_text().splitlines()))
+        if arguments[0] in ("watch", "join"):
+            eventually(lambda running=running: "to start" in running.stderr_so_far(), "the wait for the new member")
+            new_members[arguments[2]].start(dict(line.split("=", 1) for line in env_file.read_text().splitlines()))
         result = running.wait()
 
         assert (result.code, DEV_SERVER_NOTICE in result.stderr) == (0, DEV_SERVER_NOTICE in output), result
@@ -78,4 +84,4 @@ def test_output_matches_readme(machine, cluster):
             progress = progress[:-2]  # the command may return before it has printed the start of the sync stage
         assert [line for line in progress if line not in result.stderr] == [], result
         subcommands.append(arguments[0])
-    assert subcommands == ["setup", "replace", "watch", "status"]
+    assert subcommands == ["setup", "replace", "watch", "status", "ok-to-stop", "join"]

@@ -307,3 +307,18 @@ def test_rollback_invalidates_member_env_immediately(harness, tmp_path):
         relay.faults.clear()
     result = join.wait()
     assert (result.code, result.json["outcome"]) == (1, "cancelled"), result
+
+
+def test_ok_to_stop_fails_if_open_changes_cannot_be_looked_up(harness, dedicated):
+    command, denied = ("ok-to-stop", dedicated.cluster, "etcd-1", "--json"), grpc.StatusCode.PERMISSION_DENIED
+    assert dedicated.run(*command).code == 0
+    with rejecting_proxy(harness.server.address, ListWorkflowExecutions=denied) as (address, _):
+        result = harness.run(*command, env={**dedicated.env, "TEMPORAL_ADDRESS": address})
+    assert (result.code, result.json["ok"], result.json["reason_code"]) == (3, False, "VisibilityUnavailable"), result
+    dedicated.stop()
+    with rejecting_proxy(harness.server.address, DescribeWorkflowExecution=denied) as (dedicated.address, _):
+        dedicated.start()
+        result, status = dedicated.run(*command), dedicated.run("status", dedicated.cluster, "--json")
+        dedicated.stop()
+    assert (result.code, result.json["ok"], result.json["reason_code"]) == (3, False, "LockUnknown"), result
+    assert (status.json["lock"], [w["code"] for w in status.json["warnings"]]) == (None, ["LockUnknown"]), status

@@ -8,6 +8,8 @@ import re
 _MARKDOWN_SPECIAL = re.compile(r"([\\`*\[\]<>|~])")
 # The Temporal UI renders "--" as a single dash, except inside a code span.
 _COMMAND_LINE_FLAG = re.compile(r"(?<![\w-])--[a-z][a-z-]*")
+# A command in backticks. One that touches other text is escaped, since its backticks could pair up with others.
+_CODE_SPAN = re.compile(r"(?<![^ (])(`[^`]+`)(?![^ .,;:)])")
 
 
 def escape_control_chars(text: str, *, lines: bool = False) -> str:
@@ -22,8 +24,14 @@ def escape_control_chars(text: str, *, lines: bool = False) -> str:
 
 
 def escape_markdown(text: str) -> str:
-    """Escape control characters and Markdown, so that `text` cannot inject links, images or HTML. Flags become code."""
-    return _COMMAND_LINE_FLAG.sub(r"`\g<0>`", _MARKDOWN_SPECIAL.sub(r"\\\1", escape_control_chars(text)))
+    """
+    Escape control characters and Markdown, so that `text` cannot inject links, images or HTML.
+
+    Commands in backticks remain code spans, whose content Markdown does not interpret, and flags become code spans.
+    """
+    parts = _CODE_SPAN.split(escape_control_chars(text))
+    parts[::2] = (_COMMAND_LINE_FLAG.sub(r"`\g<0>`", _MARKDOWN_SPECIAL.sub(r"\\\1", prose)) for prose in parts[::2])
+    return "".join(parts)
 
 
 def _escape_char(character: str) -> str:
