@@ -25,8 +25,7 @@ async def measure_status() -> str:
     """Return a sentence with the duration of each run. The first one includes the worker's connection setup."""
     testbed = Testbed(0)
     with ExitStack() as stack:
-        real = [_start_cluster(testbed.directory / f"etcd-{number}", stack) for number in range(REAL_CLUSTERS)]
-        endpoints = [real[number % REAL_CLUSTERS] for number in range(CLUSTERS - UNREACHABLE)]
+        endpoints = [urls for n in range(REAL_CLUSTERS) for urls in _start_cluster(testbed.directory / f"{n}", stack)]
         # These ports accept connections and never respond, so every request waits for its timeout.
         for _ in range(UNREACHABLE):
             listeners = [stack.enter_context(socket.create_server(("127.0.0.1", 0))) for _ in range(3)]
@@ -40,13 +39,16 @@ async def measure_status() -> str:
     return f"`memberflow status` with {CLUSTERS} clusters, {UNREACHABLE} unreachable: {durations} (target: {TARGET} s)"
 
 
-def _start_cluster(directory: Path, stack: ExitStack) -> list[str]:
-    """Start three members, and return their client URLs."""
+def _start_cluster(directory: Path, stack: ExitStack) -> list[list[str]]:
+    """Start three members, and return their client URLs for each name, since no two names may share an endpoint."""
     binary = find_program(ETCD, print)
     members = [LocalMember(f"etcd-{number}", binary, directory / str(number)) for number in (1, 2, 3)]
+    hosts = [f"127.0.0.{1 + number}" for number in range((CLUSTERS - UNREACHABLE) // REAL_CLUSTERS)]
+    for member in members:
+        member.flags = ("--listen-client-urls=" + ",".join(f"http://{host}:{member.client_port}" for host in hosts),)
     bootstrap(members, directory.name)
     stack.callback(kill_all, members)
-    return [member.client_url for member in members]
+    return [[f"http://{host}:{member.client_port}" for member in members] for host in hosts]
 
 
 async def _time_status(testbed: Testbed) -> float:
