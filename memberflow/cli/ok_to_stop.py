@@ -101,9 +101,8 @@ async def _wait_until_ok(cluster: str, members: list[str], timeout: float, *, as
                 return
             if verdict.code in (Failure.MEMBER_NOT_FOUND, Failure.AMBIGUOUS_MEMBER):
                 raise CommandError(USAGE, str(verdict), verdict.hint, verdict.code)
-            error = CommandError(
-                REFUSED, f"not OK to stop {join_words(members)}: {verdict}", verdict.hint, verdict.code
-            )
+            hint = verdict.hint or f"check the cluster: `memberflow status {cluster}`"
+            error = CommandError(REFUSED, f"not OK to stop {join_words(members)}: {verdict}", hint, verdict.code)
             may_pass = isinstance(verdict, Wait)
         remaining = deadline - time.monotonic()
         if not may_pass or remaining <= 0:

@@ -22,10 +22,12 @@ from memberflow.membership.reasons.wording import (
     refuse_if_diverged,
     unhealthy_voters_code,
 )
+from memberflow.membership.rules.cluster import is_stable
 from memberflow.membership.rules.old_member import find_members, refuse_ambiguous_member
 
 
 def members_are_known(status: ClusterStatus, context: StepContext) -> Refuse | None:
+    """Refuse a name or ID that matches no member, or several."""
     for name_or_id in context.stopping:
         matches = _find(status, name_or_id)
         if len(matches) > 1:
@@ -53,6 +55,11 @@ def enough_voters_remain(status: ClusterStatus, context: StepContext) -> Refuse 
     return Refuse(message, hint, Failure.QUORUM_AT_RISK)
 
 
+def voters_agree(status: ClusterStatus, _: StepContext) -> Wait | None:
+    """Wait until the voters agree on a leader and on the member list. The leader need not respond to the worker."""
+    return is_stable(status) if not status.leader or status.list_conflicts else None
+
+
 def good_data_remains(status: ClusterStatus, context: StepContext) -> Refuse | None:
     """Refuse if the quorum would depend on a diverged voter, which does not recover by itself."""
     good = [m for m in _remaining(status, context).voters if m.id not in status.diverged]
@@ -74,7 +81,9 @@ def healthy_quorum_remains(status: ClusterStatus, context: StepContext) -> Wait 
     summary = f"{len(healthy)} of {format_voter_count(len(status.voters))} would remain healthy, and quorum is {needed}"
     others = [m for m in _remaining(status, context).voters if m not in healthy]
     hint = f"wait for {_names(others)} to become healthy; `memberflow status {context.cluster}` shows what to fix"
-    if endpoints_hint := hint_for_unreachable_voters(m for m in others if status.state(m) is State.UP_VIA_LEADER):
+    if endpoints_hint := hint_for_unreachable_voters(
+        status, [m for m in others if status.state(m) is State.UP_VIA_LEADER]
+    ):
         hint = f"{hint}. Unless it is still starting, {endpoints_hint}"
     message = "; ".join(filter(None, (summary, describe_unhealthy_voters(status))))
     return Wait(message, hint, code=Code.VOTERS_DIVERGED if status.diverged else unhealthy_voters_code(status))
