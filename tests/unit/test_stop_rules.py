@@ -57,6 +57,7 @@ def test_stop_is_allowed(status, members):
         (checked(down=("3",), unknown_voters=("3",)), Code.VOTER_UNREACHABLE),
         (checked(revisions={"1": 7, "2": 7}), Code.VOTER_UNREACHABLE),
         (checked(stalled=("3",)), Code.MEMBER_STALLED),
+        (checked(blocked={"3": True}), Code.MEMBER_STALLED),
         (checked(disconnected=partitioned("23")), Code.PEERS_DISCONNECTED),
         (checked(5, disconnected=partitioned("23", "24", "34")), Code.PEERS_DISCONNECTED),  # all reach only etcd-5
         (checked(without_metrics=("3",)), Code.PEER_CONNECTIVITY_UNKNOWN),

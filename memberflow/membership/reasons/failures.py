@@ -63,7 +63,7 @@ class Failure(StrEnum):
     ORDER_IMPOSSIBLE = "OrderImpossible"
     #: The old member is still running and would have to be removed first, but the new member could not join right now.
     SUCCESSOR_BLOCKED = "SuccessorBlocked"
-    #: The worker could not ask the new member for its status, so the member would never be promoted.
+    #: The worker would be unable to check the new member's status, so the member would never be promoted.
     NEW_MEMBER_UNREACHABLE = "NewMemberUnreachable"
     #: The voters can be reached only through a client URL that they share, such as a load balancer's.
     SHARED_CLIENT_URL = "SharedClientURL"
@@ -73,7 +73,7 @@ class Failure(StrEnum):
     MEMBER_STATE_UNKNOWN = "MemberStateUnknown"
     #: The request has `only_if_down`, but the old member is running or may be.
     MEMBER_NOT_DOWN = "MemberNotDown"
-    #: No member env is issued, because the member has already had a log and is down. Without it, etcd would panic.
+    #: No member env is issued, because the member has started before and is down. On an empty disk, it would panic.
     ALREADY_STARTED = "AlreadyStarted"
     #: The endpoints belong to a different etcd cluster than expected.
     WRONG_CLUSTER = "WrongCluster"
