@@ -48,7 +48,7 @@ class FakeCluster:
     @property
     def voter(self) -> Any:
         return rpc_pb2.Member(
-            ID=0xA00000 + self.number, name="etcd-1", peerURLs=[f"http://127.0.0.1:{self.port}0"], clientURLs=[self.url]
+            ID=0xA00000 + self.number, name="etcd-1", peerURLs=[f"http://127.0.0.2:{self.port}"], clientURLs=[self.url]
         )
 
     @property
