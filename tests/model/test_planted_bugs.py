@@ -14,7 +14,7 @@ from memberflow.etcd.silent_members import ContactCheck
 from memberflow.membership.model import failure_tolerance, versions
 from memberflow.membership.model.status import ClusterStatus
 from memberflow.membership.reasons import wording
-from memberflow.membership.rules import cluster, promote, remove
+from memberflow.membership.rules import cluster, promote, remove, stop
 from tools.model_check.run import Bound, check
 
 ONE_FAULT, TWO_FAULTS = Bound(1, -1, (3, 4)), Bound(2, -1, (2, 3), with_learner=False)
@@ -37,6 +37,13 @@ BUGS = {
         "new voter",
     ),
     "quorum off by one": (remove.keeps_quorum, ">= 0", ">= -1", ONE_FAULT, "loses quorum"),
+    "stop ignores connections": (
+        stop._has_clique,
+        "return not broken",
+        "return True or not broken",
+        ONE_FAULT,
+        "ok-to-stop",
+    ),
     "too cautious": (remove.keeps_quorum, ">= 0", ">= 1", ONE_FAULT, "would be harmless"),
     "partitions ignored": (
         failure_tolerance._are_partitioned,

@@ -109,6 +109,10 @@ def harm_of_removing(
     return ""
 
 
+def harm_of_stopping(world: World, members: Collection[int]) -> str:
+    return "" if serves_writes(world, world.voters, stopped=members) else "the cluster loses quorum"
+
+
 def harm_of_calling_down(world: World, member: int) -> str:
     is_running = member != ZOMBIE and world.conditions[member] not in NOT_RUNNING
     return f"it is running: it {world.conditions[member]}" if is_running else ""

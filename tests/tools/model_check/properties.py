@@ -15,6 +15,7 @@ from memberflow.membership.model.disk import Disk
 from memberflow.membership.model.status import LIVE, ClusterStatus, State
 from memberflow.membership.model.verdicts import Ready, Refuse, StepContext, Wait, first_refusal
 from memberflow.membership.rules import boot
+from memberflow.membership.rules.guards import evaluate_stop
 from memberflow.membership.rules.move_leader import transferee
 from memberflow.membership.steps import ADD, MOVE, PROMOTE, REMOVE, ROLLBACK, Step
 from memberflow.messages.requests import ChangeRequest, JoinRequest, RemoveRequest, ReplaceRequest
@@ -102,6 +103,7 @@ class _Checker:
         if self._targets:
             self._check_states(observation)
             self._check_boot(observation)
+            self._check_stop(observation)
         for question in self._questions:
             self._check_step(observation, question)
         if observation.event:
@@ -147,6 +149,20 @@ class _Checker:
                 harm = oracle.harm_of_calling_down if state is State.DOWN else oracle.harm_of_relying_on
                 decision = f"m{member.id} is {state.name}"
                 self._require(observation, evidence, partial(_story, decision, partial(harm, member=int(member.id))))
+
+    def _check_stop(self, observation: Observation) -> None:
+        """A yes from `ok-to-stop` implies a quorum in the true world. No limit excuses a wrong one."""
+        world, evidence = self.world, observation.inspect()
+        if not isinstance(status := evidence.result, ClusterStatus):
+            return
+        pairs = combinations(self._targets, 2) if world.size == 5 else ()
+        for members in (*((member,) for member in self._targets), *pairs):
+            self.report.counts["decisions"] += 1
+            verdict, harm = evaluate_stop(status, map(name_of, members)), oracle.harm_of_stopping(world, members)
+            is_wrong_no = not harm and not observation.event and all(f.kind is Condition.DEAD for f in world.faults)
+            if harm if verdict == Ready() else is_wrong_no:
+                story = f"Decided: ok-to-stop {members} is {verdict}\nTruth:   {harm or 'it would be harmless'}"
+                self._require(observation, evidence, lambda _, story=story: story)
 
     def _check_boot(self, observation: Observation) -> None:
         """`exec` on a machine without data never founds a cluster, or asks to remove a member that is running."""
