@@ -10,7 +10,7 @@ def main() -> None:
     try:
         match sys.argv[1:]:
             case ["exec", cluster, "--", *command] if command and not cluster.startswith("-"):
-                from memberflow.local.launch import restart_if_possible
+                from memberflow.exec.launch import restart_if_possible
 
                 restart_if_possible(command)
         from memberflow.cli.main import run_command

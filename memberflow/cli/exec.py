@@ -33,8 +33,8 @@ def exec_etcd(
     It never founds a cluster by itself. For a cluster's first boot, create the file `bootstrap` in each member's WAL
     directory (by default DATA_DIR/member/wal).
     """
-    from memberflow.local.etcd_command import read_etcd_command
-    from memberflow.local.launch import exit_on_signals, lock_data_directory, prepare_first_start, read_disk, restart
+    from memberflow.exec.etcd_command import read_etcd_command
+    from memberflow.exec.launch import exit_on_signals, lock_data_directory, prepare_first_start, read_disk, restart
 
     exit_on_signals()
     etcd = read_etcd_command(command)
@@ -45,6 +45,6 @@ def exec_etcd(
 
     import asyncio
 
-    from memberflow.cli.boot import Boot
+    from memberflow.exec.loop import Boot
 
     asyncio.run(Boot(cluster, etcd, claimant).run())

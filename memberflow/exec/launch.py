@@ -16,8 +16,8 @@ from pathlib import Path
 from typing import NoReturn
 
 from memberflow.client.errors import DONE, USAGE, CommandError
-from memberflow.local.etcd_command import EtcdCommand, read_etcd_command
-from memberflow.membership.model.disk import Disk
+from memberflow.exec.disk import Disk
+from memberflow.exec.etcd_command import EtcdCommand, read_etcd_command
 from memberflow.membership.reasons.escaping import escape_control_chars
 
 # etcd 3.5 to 3.7 replaces the whole WAL directory when it creates its WAL, so a marker in there works only once.

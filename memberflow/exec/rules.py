@@ -9,9 +9,9 @@ from __future__ import annotations
 from dataclasses import dataclass, field, replace
 from enum import Enum, auto
 
+from memberflow.exec.disk import Disk
 from memberflow.membership.config.duration import format_duration
 from memberflow.membership.config.policy import Policy
-from memberflow.membership.model.disk import Disk
 from memberflow.membership.model.names import is_same_url
 from memberflow.membership.model.status import ClusterStatus, Member, State, foreign_learners, has_never_started
 from memberflow.membership.model.verdicts import Wait

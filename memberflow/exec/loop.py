@@ -1,4 +1,4 @@
-"""The loop of `memberflow exec` for a member without data: observe, decide, act. The rules are in `boot_rules`."""
+"""The loop of `memberflow exec` for a member without data: observe, decide, act. The rules are in `rules`."""
 
 from __future__ import annotations
 
@@ -20,8 +20,9 @@ from memberflow.client.inspect import probe
 from memberflow.client.new_member import open_change_adding
 from memberflow.client.runs import Handle, read_change_request
 from memberflow.client.start import make_request, start
-from memberflow.local import launch
-from memberflow.local.etcd_command import EtcdCommand, setting_of
+from memberflow.exec import launch
+from memberflow.exec.etcd_command import EtcdCommand, setting_of
+from memberflow.exec.rules import Action, Observation, OpenChange, decide, update_sightings
 from memberflow.membership.model.member_env import build_member_env, required_flags
 from memberflow.membership.model.names import check_name, check_peer_url
 from memberflow.membership.model.status import ClusterStatus
@@ -29,7 +30,6 @@ from memberflow.membership.model.verdicts import Wait
 from memberflow.membership.reasons.codes import Code
 from memberflow.membership.reasons.failures import Failure
 from memberflow.membership.reasons.reason import Reason
-from memberflow.membership.rules.boot import Action, Observation, OpenChange, decide, update_sightings
 from memberflow.messages.ids import describe_change, parse_change_id
 from memberflow.messages.outcomes import SUCCESSES
 from memberflow.messages.requests import JoinRequest, NewMemberRequest, ReplaceRequest
