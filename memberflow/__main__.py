@@ -8,11 +8,10 @@ import sys
 def main() -> None:
     """Run the command. A restart through `memberflow exec` starts etcd before any slow import."""
     try:
-        match sys.argv[1:]:
-            case ["exec", cluster, "--", *command] if command and not cluster.startswith("-"):
-                from memberflow.exec.launch import restart_if_possible
+        if sys.argv[1:2] == ["exec"]:
+            from memberflow.exec.launch import restart_if_possible
 
-                restart_if_possible(command)
+            restart_if_possible(sys.argv[2:])
         from memberflow.cli.main import run_command
     except KeyboardInterrupt:
         sys.exit(130)  # INTERRUPTED, which may not have been imported yet

@@ -12,7 +12,7 @@ from memberflow.cli.options import Cluster
 _EXAMPLES = examples(
     "memberflow exec prod -- etcd --name etcd-4 --data-dir /var/lib/etcd \\\n"
     "    --initial-advertise-peer-urls https://10.0.0.14:2380",
-    "memberflow exec prod -- etcd --config-file /etc/etcd/etcd.yaml",
+    "memberflow exec prod --cluster-id cdf818194e3a8c32 -- \\\n    etcd --config-file /etc/etcd/etcd.yaml",
 )
 
 
@@ -22,29 +22,41 @@ def exec_etcd(
     command: Annotated[
         list[str], typer.Argument(metavar="COMMAND", help="The etcd binary and its usual arguments, after `--`.")
     ],
+    cluster_id: Annotated[
+        str | None,
+        typer.Option("--cluster-id", metavar="ID", help="Refuse to start with the data of any other cluster (hex)."),
+    ] = None,
 ) -> None:
     """
     Start etcd, joining the cluster first if the member has no data.
 
-    Use it as a prefix of etcd's start command, at every boot. A member with data starts at once, without Temporal. A
-    new member joins, and one that has lost its disk replaces its former self. In every other case, the command waits
-    and logs why.
+    Use it as a prefix of etcd's start command, at every boot. A member with data starts even without Temporal. A new
+    member joins, and one that has lost its disk replaces its former self. With replace_dead_after in the policy, a new
+    member replaces a dead voter. In every other case, the command waits and logs why.
 
-    It never founds a cluster by itself. For a cluster's first boot, create the file `bootstrap` in each member's WAL
-    directory (by default DATA_DIR/member/wal).
+    It never bootstraps a cluster by itself. For a cluster's first boot, create the file `bootstrap` in each member's
+    WAL directory (by default DATA_DIR/member/wal).
     """
+    from memberflow.exec import launch
     from memberflow.exec.etcd_command import read_etcd_command
-    from memberflow.exec.launch import exit_on_signals, lock_data_directory, prepare_first_start, read_disk, restart
 
-    exit_on_signals()
-    etcd = read_etcd_command(command)
-    if read_disk(etcd).has_data:
-        restart(etcd)
-    prepare_first_start(etcd)
-    claimant = lock_data_directory(etcd)
+    launch.exit_on_signals()
+    etcd, expected_id = read_etcd_command(command), launch.parse_cluster_id(cluster_id)
+    launch.check_cluster_id(etcd, expected_id)
+    has_data = launch.read_disk(etcd).has_data
+    if has_data:
+        from memberflow.exec.rejoin import may_rejoin
+
+        if not may_rejoin(etcd):
+            launch.restart(etcd, expected_id)
+    launch.prepare_first_start(etcd)
+    claimant = launch.lock_data_directory(etcd)
+    if has_data:
+        launch.rename_leftovers(etcd)
+        launch.prepare_first_start(etcd)
 
     import asyncio
 
     from memberflow.exec.loop import Boot
 
-    asyncio.run(Boot(cluster, etcd, claimant).run())
+    asyncio.run(Boot(cluster, etcd, claimant, expected_id).run())

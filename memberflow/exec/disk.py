@@ -22,3 +22,20 @@ class Disk:
     @property
     def is_empty(self) -> bool:
         return not self.has_wal and not self.has_db
+
+
+@dataclass(frozen=True)
+class FreeSpace:
+    """The bytes that are available to a member."""
+
+    data: int
+    #: None if the WAL directory is on the same file system as the data directory.
+    wal: int | None = None
+
+
+@dataclass(frozen=True)
+class Identity:
+    """Whose data a WAL holds. The IDs are lowercase hex without padding."""
+
+    cluster_id: str
+    member_id: str

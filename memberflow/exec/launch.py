@@ -16,22 +16,51 @@ from pathlib import Path
 from typing import NoReturn
 
 from memberflow.client.errors import DONE, USAGE, CommandError
-from memberflow.exec.disk import Disk
+from memberflow.exec.disk import Disk, FreeSpace
 from memberflow.exec.etcd_command import EtcdCommand, read_etcd_command
+from memberflow.exec.wal import read_identity
 from memberflow.membership.reasons.escaping import escape_control_chars
 
 # etcd 3.5 to 3.7 replaces the whole WAL directory when it creates its WAL, so a marker in there works only once.
 _MARKER = "bootstrap"
+# Names the change that added the member, from its first start until a restart finds that the change has ended.
+_JOIN_RECORD = "memberflow-join"
 _BOOT_ID = Path("/proc/sys/kernel/random/boot_id")
 
 
-def restart_if_possible(argv: Sequence[str]) -> None:
-    """Become etcd if the member has data. Otherwise return, also after an error: the full command reports it."""
+def restart_if_possible(arguments: Sequence[str]) -> None:
+    """
+    Become etcd if the member has data, given the arguments after `exec`.
+
+    Otherwise return, also after an error or for an unusual command line: the full command deals with those.
+    """
+    match arguments:
+        case [cluster, "--", *argv]:
+            cluster_id = None
+        case [cluster, "--cluster-id", cluster_id, "--", *argv] | ["--cluster-id", cluster_id, cluster, "--", *argv]:
+            pass
+        case [cluster, option, "--", *argv] if option.startswith("--cluster-id="):
+            cluster_id = option.partition("=")[2]
+        case _:
+            return
+    if not argv or cluster.startswith("-"):
+        return
     exit_on_signals()
     with suppress(CommandError):
         command = read_etcd_command(argv)
-        if read_disk(command).has_data:
-            restart(command)
+        if read_disk(command).has_data and not read_join_record(command):
+            restart(command, parse_cluster_id(cluster_id))
+
+
+def parse_cluster_id(value: str | None) -> str:
+    """Return --cluster-id as etcd logs it, or "" if it is not set. Raises CommandError with USAGE if it is invalid."""
+    if value is None:
+        return ""
+    digits = value.lower().removeprefix("0x").lstrip("0")
+    if not 0 < len(digits) <= 16 or digits.strip("0123456789abcdef"):
+        hint = "use the hex ID that `memberflow status CLUSTER --json` shows"
+        raise CommandError(USAGE, f"--cluster-id: {value!r} is not a cluster ID", hint)
+    return digits
 
 
 def exit_on_signals() -> None:
@@ -61,6 +90,47 @@ def read_disk(command: EtcdCommand) -> Disk:
     wal_files = _list_directory(command.wal_dir)
     has_db = "db" in _list_directory(command.data_dir / "member" / "snap")
     return Disk(any(name.endswith(".wal") for name in wal_files), has_db, _MARKER in wal_files)
+
+
+def read_free_space(command: EtcdCommand) -> FreeSpace | None:
+    """Return the space that is available in the member's directories, or None if a file system does not report it."""
+    try:
+        data, wal = os.statvfs(command.data_dir), os.statvfs(command.wal_dir)
+        is_shared = command.data_dir.stat().st_dev == command.wal_dir.stat().st_dev
+    except OSError:
+        return None
+    if not data.f_blocks or not wal.f_blocks:
+        return None
+    return FreeSpace(data.f_bavail * data.f_frsize, None if is_shared else wal.f_bavail * wal.f_frsize)
+
+
+def write_join_record(command: EtcdCommand, workflow_id: str, run_id: str) -> None:
+    """Record which change has added the member. Without the record, the member merely does not rejoin by itself."""
+    from memberflow.local.files import write_atomically
+
+    path = _join_record_path(command)
+    try:
+        _create_private_directory(path.parent)
+        write_atomically(path, f"{workflow_id} {run_id}\n".encode(), 0o600)
+    except OSError as error:
+        log(f"warning: cannot write {path}: {error.strerror}")
+
+
+def read_join_record(command: EtcdCommand) -> tuple[str, str] | None:
+    """Return the workflow ID and run ID of the change that added the member, or None if there is no valid record."""
+    with suppress(OSError, ValueError):
+        workflow_id, run_id = _join_record_path(command).read_text().split()
+        return workflow_id, run_id
+    return None
+
+
+def remove_join_record(command: EtcdCommand) -> None:
+    with suppress(OSError):
+        _join_record_path(command).unlink()
+
+
+def _join_record_path(command: EtcdCommand) -> Path:
+    return command.data_dir / "member" / _JOIN_RECORD
 
 
 def wait_for_quiet_data(command: EtcdCommand, period: float) -> bool:
@@ -158,15 +228,36 @@ def rename_leftovers(command: EtcdCommand) -> None:
     """Move aside the remains of an earlier member. etcd would load them, or delete them with its WAL directory."""
     suffix = time.strftime("leftover-%Y%m%dT%H%M%SZ", time.gmtime())
     for directory in (command.data_dir / "member", command.wal_dir):
-        if any(not path.is_dir() for path in directory.rglob("*")):
+        if any(not path.is_dir() and path.name != _JOIN_RECORD for path in directory.rglob("*")):
             target = directory.with_name(f"{directory.name}.{suffix}-{os.urandom(2).hex()}")
             directory.rename(target)
             log(f"renamed {directory} to {target}; delete it once you no longer need it")
 
 
-def restart(command: EtcdCommand) -> NoReturn:
-    """Become etcd with the user's own settings. etcd ignores the initial-cluster settings once it has a WAL."""
-    remove_marker(command, "this member already has data")
+def check_cluster_id(command: EtcdCommand, cluster_id: str) -> None:
+    """Raise CommandError with USAGE if the member's data belongs to another cluster. An empty ID matches any."""
+    identity = read_identity(command.wal_dir)
+    if identity and cluster_id not in ("", identity.cluster_id):
+        message = f"{command.data_dir} holds data of cluster {identity.cluster_id}, but --cluster-id is {cluster_id}"
+        hint = (
+            f"if the cluster was restored or rebuilt, use --cluster-id {identity.cluster_id}. Otherwise, check "
+            "--data-dir, or move that data aside so that this machine joins"
+        )
+        raise CommandError(USAGE, message, hint, reason_code="WrongCluster")
+
+
+def restart(command: EtcdCommand, cluster_id: str) -> NoReturn:
+    """
+    Become etcd with the user's own settings. etcd ignores the initial-cluster settings once it has a WAL.
+
+    Raises CommandError with USAGE, and changes nothing, if the data belongs to a cluster other than `cluster_id`.
+    """
+    check_cluster_id(command, cluster_id)
+    remove_marker(command, "this machine already has data")
+    if identity := read_identity(command.wal_dir):
+        log(f"starting etcd with the data of member {identity.member_id} of cluster {identity.cluster_id}")
+    else:
+        log(f"warning: cannot read the cluster and member IDs from the WAL in {command.wal_dir}; starting etcd anyway")
     become_etcd(command, {})
 
 

@@ -22,7 +22,7 @@ from memberflow.client.runs import Handle, read_change_request
 from memberflow.client.start import make_request, start
 from memberflow.exec import launch
 from memberflow.exec.etcd_command import EtcdCommand, setting_of
-from memberflow.exec.rules import Action, Observation, OpenChange, decide, update_sightings
+from memberflow.exec.rules import Action, Observation, OpenChange, Replace, decide, update_sightings
 from memberflow.membership.model.member_env import build_member_env, required_flags
 from memberflow.membership.model.names import check_name, check_peer_url
 from memberflow.membership.model.status import ClusterStatus
@@ -30,7 +30,7 @@ from memberflow.membership.model.verdicts import Wait
 from memberflow.membership.reasons.codes import Code
 from memberflow.membership.reasons.failures import Failure
 from memberflow.membership.reasons.reason import Reason
-from memberflow.messages.ids import describe_change, parse_change_id
+from memberflow.messages.ids import parse_change_id
 from memberflow.messages.outcomes import SUCCESSES
 from memberflow.messages.requests import JoinRequest, NewMemberRequest, ReplaceRequest
 from memberflow.settings import is_temporal_configured, quiet_runtime, read_settings
@@ -46,18 +46,22 @@ _DATA_QUIET_PERIOD = 10.0
 _MIN_INTERVAL, _MAX_INTERVAL = 0.5, 10.0
 # A change that ends without this member having started is submitted again after a delay that doubles each time.
 _MIN_RETRY_DELAY, _MAX_RETRY_DELAY = 2.0, 300.0
+# The message of such a wait changes only when it is about something else.
+_STABLE_MESSAGES = (Code.QUEUED, Code.REPLACEMENT_PENDING)
 
 
 class Boot:
     """One run of `memberflow exec`, from finding no data until it becomes etcd."""
 
-    def __init__(self, cluster: str, etcd: EtcdCommand, claimant: str) -> None:
+    def __init__(self, cluster: str, etcd: EtcdCommand, claimant: str, cluster_id: str) -> None:
         """Raise CommandError with USAGE if the names or the peer URLs are invalid."""
         self._etcd = etcd
         self._join = _build_join_request(cluster, etcd)
         unknown = Reason("the cluster has not been checked yet", code=Code.CHECKING_STATUS)
         disk = launch.read_disk(etcd)
-        self._observed = Observation(cluster, etcd.name, self._join.peer_urls, disk, unknown, claimant=claimant)
+        self._observed = Observation(
+            cluster, etcd.name, self._join.peer_urls, disk, unknown, claimant=claimant, cluster_id=cluster_id
+        )
         self._client: Client | None = None
         self._has_seen_cluster = False
         #: The run that this process last submitted or saw open, until it has ended.
@@ -68,12 +72,12 @@ class Boot:
         self._request_to_repeat: NewMemberRequest | None = None
         #: Whether a cancellation of the followed change is no reason to stop submitting.
         self._expects_cancellation = False
-        #: Whether the followed change replaces this member on the assumption that its disk was lost.
+        #: Whether the followed change replaces a member on the assumption that this machine has no data.
         self._presumes_lost_disk = False
         #: Why no change may be submitted, and the monotonic time until which that holds.
         self._hold: tuple[Reason, float] | None = None
         self._retry_delay = _MIN_RETRY_DELAY
-        self._wait_code, self._waiting_since = "", time.monotonic()
+        self._last_wait, self._waiting_since = "", time.monotonic()
 
     async def run(self) -> NoReturn:
         """Wait for as long as it takes, and become etcd. Raises CommandError with USAGE for unusable input."""
@@ -84,7 +88,7 @@ class Boot:
             hint = "set TEMPORAL_ADDRESS; a join may remove a voter, so all members must share one cluster lock"
             raise CommandError(USAGE, message, hint)
         self._settings, self._runtime = read_settings(), quiet_runtime()
-        launch.log(f"{self._etcd.name} has no data in {self._etcd.data_dir}")
+        launch.log(f"this machine ({self._etcd.name}) has no data in {self._etcd.data_dir}")
         while True:
             await self._observe()
             decision = decide(self._observed)
@@ -105,10 +109,11 @@ class Boot:
             observed = replace(self._observed, status=_as_reason(error))
         observed = observed or replace(self._observed, status=Reason("the disk changed", code=Code.CHECKING_STATUS))
         disk, is_joining = launch.read_disk(self._etcd), observed.is_joining or self._followed is not None
-        observed = replace(observed, disk=disk, is_joining=is_joining, now=time.monotonic())
+        free_space = launch.read_free_space(self._etcd)
+        observed = replace(observed, disk=disk, free_space=free_space, is_joining=is_joining, now=time.monotonic())
         self._observed = replace(observed, sightings=update_sightings(observed))
         if disk.has_marker and is_joining:
-            launch.remove_marker(self._etcd, "this member is already joining a running cluster")
+            launch.remove_marker(self._etcd, "this machine is already joining a running cluster")
 
     async def _observe_cluster(self) -> Observation:
         """Read the open change first, so that the status is never older than the learner that the change has added."""
@@ -117,7 +122,7 @@ class Boot:
         result = await probe(self._client, self._settings, self._join.cluster)
         status = result.status or result.problem
         self._has_seen_cluster |= result.status is not None
-        if result.may_be_new and not self._has_seen_cluster:
+        if result.may_be_new and not self._has_seen_cluster and not self._observed.cluster_id:
             status = self._suggest_bootstrap(result.problem)
         return replace(self._observed, status=status, policy=result.policy, change=change)
 
@@ -128,12 +133,14 @@ class Boot:
                 await self._hold_after_change(client, self._followed)
             return None
         if not self._request or not self._followed or self._followed.run_id != status.run.run_id:
+            is_news = not self._followed or self._followed.id != status.run.workflow_id
             handle = client.get_workflow_handle(status.run.workflow_id, run_id=status.run.run_id)
             self._request = await _read_request(client, handle)
             # A cancellation that precedes this process may be its predecessor's own, and a restart means "try again".
             self._expects_cancellation = status.run.cancel_requested and not self._observed.is_joining
             self._followed, self._hold, self._request_to_repeat = handle, None, None
-            launch.log(f"following {describe_change(handle.id)}")
+            if is_news:
+                launch.log(f"following the open request to {self._describe(self._request)}")
         request = self._request
         self._presumes_lost_disk = isinstance(request, ReplaceRequest) and request.only_if_down
         return OpenChange(
@@ -143,6 +150,7 @@ class Boot:
             is_stopping=bool(status.member_env_invalid_reason),
             wait=Reason(status.waiting_for, code=status.wait_code) if status.waiting_for else None,
             claimed_by=status.view.claimed_by if status.view else "",
+            is_own=request.requested_by == self._join.requested_by,
         )
 
     async def _hold_after_change(self, client: Client, handle: Handle) -> None:
@@ -157,14 +165,17 @@ class Boot:
         self._followed = None
         if status.end is None or self._expects_cancellation:
             return
-        change, end = describe_change(handle.id), status.end
+        end = status.end
         if end.failure == Failure.CANCELLED or status.run.cancel_requested or status.run.status == "terminated":
             hint = "restart this command to try again, or run `memberflow join` or `memberflow replace` for this member"
-            self._hold = Reason(f"{change} was cancelled", hint, Failure.CANCELLED), float("inf")
+            self._hold = Reason("the request to add this machine was cancelled", hint, Failure.CANCELLED), float("inf")
             return
-        reason = Reason(f"{change} ended as {end.outcome}: {end.reason}", end.hint or "", end.failure or "")
+        if end.failure == Failure.OLD_MEMBER_GONE:
+            launch.log(f"{end.old_member} was removed by another change, so this machine does not replace it")
+            return
+        reason = replace(end.failure_reason, message=f"this machine has not joined, and will try again: {end.reason}")
         if end.outcome in SUCCESSES:
-            message = f"{change} ended as {end.outcome} without this machine: {'; '.join(end.warnings) or 'no data'}"
+            message = f"the change ended as {end.outcome} without this machine: {'; '.join(end.warnings) or 'no data'}"
             reason = Reason(message, code=Code.IDENTITY_UNCLEAR)
         self._hold = reason, time.monotonic() + self._retry_delay
         self._retry_delay = min(_MAX_RETRY_DELAY, 2 * self._retry_delay)
@@ -194,7 +205,7 @@ class Boot:
 
     # ---- Act ----
 
-    async def _act(self, action: Action) -> None:
+    async def _act(self, action: Action | Replace) -> None:
         if action is Action.RESTART:
             await self._restart_with_late_data()
             return
@@ -205,7 +216,7 @@ class Boot:
         try:
             if action is Action.CLAIM:
                 await self._claim()
-            elif action in (Action.JOIN, Action.REPLACE):
+            elif action is Action.JOIN or isinstance(action, Replace):
                 await self._submit(action)
             else:
                 await self._cancel(action)
@@ -216,7 +227,7 @@ class Boot:
         """Start with data that has appeared, as after a late mount or a restore. Return if it disappears again."""
         if self._followed and self._presumes_lost_disk:
             self._expects_cancellation = True
-            launch.log(f"cancelling {describe_change(self._followed.id)}, because this member's data has appeared")
+            launch.log("cancelling the replacement, because this machine's data has appeared")
             try:
                 await asyncio.wait_for(self._followed.cancel(reason="the member's data has appeared"), _CANCEL_TIMEOUT)
             except (TimeoutError, RPCError):
@@ -224,14 +235,17 @@ class Boot:
                 launch.log(f"warning: the cancellation failed; run `{command}`")
         launch.log(f"data has appeared; starting etcd once its files have not changed for {_DATA_QUIET_PERIOD:.0f}s")
         if await asyncio.to_thread(launch.wait_for_quiet_data, self._etcd, _DATA_QUIET_PERIOD):
-            launch.restart(self._etcd)
+            launch.restart(self._etcd, self._observed.cluster_id)
         launch.log("the data has disappeared again")
         # The member's downtime starts again, because the data may come back.
-        self._observed = replace(self._observed, sightings=replace(self._observed.sightings, down_since=None))
-        self._wait_code, self._waiting_since = "", time.monotonic()
+        self._observed = replace(self._observed, sightings=replace(self._observed.sightings, downtimes={}))
+        self._last_wait, self._waiting_since = "", time.monotonic()
 
     def _bootstrap(self) -> NoReturn:
         self._etcd.check_bootstrap()
+        if self._observed.cluster_id:
+            message = "the bootstrap marker would create an empty cluster, but --cluster-id says that one exists"
+            raise CommandError(USAGE, message, f"delete {launch.marker_path(self._etcd)} to join that cluster")
         launch.log(f"found the bootstrap marker; starting {self._etcd.name} as a founding member of a new cluster")
         launch.become_etcd(self._etcd, {"initial-cluster-state": "new"})
 
@@ -240,10 +254,12 @@ class Boot:
         status, [member] = self._observed.status, self._observed.members
         assert isinstance(status, ClusterStatus)
         member_env = build_member_env(status.members, member.id, self._etcd.name)
+        assert self._change
         launch.rename_leftovers(self._etcd)
+        launch.write_join_record(self._etcd, self._change.run.workflow_id, self._change.run.run_id)
         for flag in required_flags(status):
             if flag.lstrip("-").partition("=")[0] not in self._etcd.settings:
-                launch.log(f"warning: this member needs {flag} to match the voters")
+                launch.log(f"warning: this machine needs {flag} to match the voters")
         launch.log(f"starting {self._etcd.name} as learner {member.id}; it is promoted once it has caught up")
         launch.become_etcd(self._etcd, {setting_of(key): value for key, value in member_env.env().items()})
 
@@ -252,27 +268,30 @@ class Boot:
         self._waiting_since = time.monotonic()
         await self._followed.signal("claim", self._observed.claimant)
 
-    async def _submit(self, action: Action) -> None:
+    async def _submit(self, action: Action | Replace) -> None:
         assert self._client
         if self._hold and time.monotonic() < self._hold[1]:
             self._report(self._hold[0])
             return
         request = self._request_to_repeat or self._join
-        if action is Action.REPLACE:
+        if isinstance(action, Replace):
             fields = request.model_dump(include=set(JoinRequest.model_fields))
-            request = make_request(ReplaceRequest, **fields, old=self._observed.members[0].id, only_if_down=True)
+            fields["requested_by"] = self._join.requested_by
+            request = make_request(ReplaceRequest, **fields, old=action.member_id, only_if_down=True)
         self._observed = replace(self._observed, is_joining=True)  # even if the response is lost
         self._followed, _ = await start(self._client, self._settings, request)
         self._expects_cancellation, self._waiting_since = False, time.monotonic()
-        self._presumes_lost_disk = action is Action.REPLACE
-        launch.log(f"requested: {request.summary}")
+        self._presumes_lost_disk = isinstance(action, Replace)
+        launch.log(f"requested to {self._describe(request)}")
 
     async def _cancel(self, action: Action) -> None:
         assert self._client
         assert self._change
         assert self._request
-        cause = "its learner has lost its log" if action is Action.RETRY else "the old member is running"
-        launch.log(f"cancelling {describe_change(self._change.run.workflow_id)}, because {cause}")
+        cause = "the old member may be running" if isinstance(self._request, ReplaceRequest) else "a voter is down"
+        if action is Action.RETRY:
+            cause = "the learner has lost its log"
+        launch.log(f"cancelling the request to {self._describe(self._request)}, because {cause}")
         self._expects_cancellation, self._waiting_since = True, time.monotonic()
         if action is Action.RETRY:
             # A replacement may already have removed its old member.
@@ -280,10 +299,20 @@ class Boot:
             self._request_to_repeat = self._request.model_copy(update=resumed)
         await cancel(self._client, self._change.run, f"{caller_identity()}, because {cause}")
 
+    def _describe(self, request: NewMemberRequest) -> str:
+        if not isinstance(request, ReplaceRequest):
+            return f"add this machine to {request.cluster}"
+        status = self._observed.status
+        old = status.member(request.old) if isinstance(status, ClusterStatus) else None
+        if old and old in self._observed.members:
+            return f"replace this machine's former member {old.label} with a new one"
+        return f"replace {old.label if old else request.old} with this machine"
+
     def _report(self, reason: Reason) -> None:
-        """Log a wait, unless the previous one had the same code. Messages vary with every error and measurement."""
-        if reason.code not in (self._wait_code, Code.CHECKING_STATUS):
-            self._wait_code, self._waiting_since = reason.code, time.monotonic()
+        """Log a wait, unless it is like the previous one. Most messages vary with every error and measurement."""
+        wait = reason.message if reason.code in _STABLE_MESSAGES else reason.code
+        if wait != self._last_wait and reason.code != Code.CHECKING_STATUS:
+            self._last_wait, self._waiting_since = wait, time.monotonic()
             launch.log(f"waiting: {reason}" + (f". Next: {reason.hint}" if reason.hint else ""))
 
 
@@ -295,7 +324,9 @@ def _build_join_request(cluster: str, etcd: EtcdCommand) -> JoinRequest:
                 check(value)
         except ValueError as error:
             raise CommandError(USAGE, f"{etcd.describe(setting)}: {error}") from None
-    return make_request(JoinRequest, cluster=cluster, name=etcd.name, peer_urls=etcd.peer_urls)
+    # The requester tells `exec` which changes it may withdraw, also after its own restart.
+    requester = f"{caller_identity()} (exec)"
+    return make_request(JoinRequest, cluster=cluster, name=etcd.name, peer_urls=etcd.peer_urls, requested_by=requester)
 
 
 async def _read_request(client: Client, handle: Handle) -> NewMemberRequest:
@@ -303,7 +334,7 @@ async def _read_request(client: Client, handle: Handle) -> NewMemberRequest:
     try:
         return request_type.model_validate(await read_change_request(client, handle))
     except ValidationError:
-        message = f"cannot read the request of {describe_change(handle.id)}"
+        message = "cannot read the open request to add this machine"
         hint = "use the same version of memberflow as whoever started it"
         raise CommandError(FAILED, message, hint, reason_code=Failure.INVALID_REQUEST) from None
 
@@ -313,4 +344,5 @@ def _as_reason(error: CommandError | RPCError) -> Reason:
     # The usual hint for an outage suggests the local dev server, which `exec` never uses.
     is_outage = failure.code == UNAVAILABLE and not failure.reason_code
     hint = "check TEMPORAL_ADDRESS and the Temporal server" if is_outage else failure.hint
-    return Reason(failure.message, hint, failure.reason_code or Code.TEMPORAL_UNAVAILABLE)
+    message = failure.message.removesuffix(f" ({failure.reason_code})")  # a Reason appends its code itself
+    return Reason(message, hint, failure.reason_code or Code.TEMPORAL_UNAVAILABLE)

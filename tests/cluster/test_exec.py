@@ -112,7 +112,7 @@ def test_a_late_mount_does_not_evict_the_member(harness):
     shutil.rmtree(data)
     mounted_at = time.monotonic()
     volume.rename(data)
-    logs(process, "because this member's data has appeared")
+    logs(process, "because this machine's data has appeared")
     result = harness.run("watch", cluster.name, member.name, "--json")
     assert result.json["outcome"] == "cancelled", result
     member.wait_until_serving(60)

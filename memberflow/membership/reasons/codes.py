@@ -156,8 +156,12 @@ class Code(StrEnum):
     NO_MEMBER_RESPONDS = "NoMemberResponds"
     #: This machine has no data, but a member with its peer URL is running, or another machine has claimed it.
     POSSIBLE_CLONE = "PossibleClone"
-    #: A member with this machine's peer URL has not yet been down for long enough to count as lost.
+    #: A member with this machine's peer URL was running elsewhere, and has not been down for `start_timeout` yet.
     CLONE_GRACE_PERIOD = "CloneGracePeriod"
+    #: This machine will replace a member that is down, unless that member comes back in time.
+    REPLACEMENT_PENDING = "ReplacementPending"
+    #: This machine has too little free disk space for the cluster's data.
+    DISK_TOO_SMALL = "DiskTooSmall"
     #: It is unclear which member this machine is, or it is a permanent learner.
     IDENTITY_UNCLEAR = "IdentityUnclear"
 

@@ -73,6 +73,8 @@ class Failure(StrEnum):
     MEMBER_STATE_UNKNOWN = "MemberStateUnknown"
     #: The request has `only_if_down`, but the old member is running or may be.
     MEMBER_NOT_DOWN = "MemberNotDown"
+    #: The request has `only_if_down`, and another change or client removed the old member first.
+    OLD_MEMBER_GONE = "OldMemberGone"
     #: No member env is issued, because the member has started before and is down. On an empty disk, it would panic.
     ALREADY_STARTED = "AlreadyStarted"
     #: The endpoints belong to a different etcd cluster than expected.
