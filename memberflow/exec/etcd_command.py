@@ -74,7 +74,7 @@ class EtcdCommand:
                 raise CommandError(USAGE, message, "remove one of them")
         for setting in _DISCOVERY_SETTINGS:
             if self.settings.get(setting):
-                message = f"{self.describe(setting)} is set, but discovery could found a new cluster"
+                message = f"{self.describe(setting)} is set, but discovery could bootstrap a new cluster"
                 raise CommandError(USAGE, message, "remove it; memberflow supplies the member list")
         if self.settings.get("force-new-cluster", "").lower() not in _FALSE_VALUES:
             message = f"{self.describe('force-new-cluster')} is set, so this member would leave the cluster on restart"

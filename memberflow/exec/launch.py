@@ -218,7 +218,7 @@ def _create_private_directory(directory: Path) -> None:
 
 
 def remove_marker(command: EtcdCommand, why: str) -> None:
-    """Remove the bootstrap marker if there is one, so that it cannot found a cluster later."""
+    """Remove the bootstrap marker if there is one, so that it cannot bootstrap a cluster later."""
     with suppress(OSError):
         marker_path(command).unlink()
         log(f"removed the bootstrap marker {marker_path(command)}, because {why}")

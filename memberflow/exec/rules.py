@@ -1,7 +1,7 @@
 """
 The decision of `memberflow exec`: how a member starts, given its disk, the cluster and its own open change.
 
-No rule founds a cluster without the bootstrap marker, or removes a member that may be running. In doubt, they wait.
+No rule bootstraps a cluster without the marker, or removes a member that may be running. In doubt, they wait.
 """
 
 from __future__ import annotations

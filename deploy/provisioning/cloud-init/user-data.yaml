@@ -1,16 +1,16 @@
 #cloud-config
 # Runs an etcd member that joins its cluster on first boot, restarts with its data, and replaces itself after losing its
-# disk. The machine image must contain etcd, Python 3.11 or later, an `etcd` user, and the certificates referenced below.
+# disk. The machine image must contain etcd 3.5.19 or later, Python 3.11 or later, curl and an `etcd` user. The
+# certificates referenced below must be valid for this machine's address.
 # memberflow needs only the Temporal address here, no etcd credentials.
 write_files:
   - path: /etc/etcd/etcd.env
     content: |
       CLUSTER=prod
-      NAME=etcd-4
-      PEER_URL=https://10.0.0.14:2380
-      CLIENT_URL=https://10.0.0.14:2379
       TEMPORAL_ADDRESS=temporal.example:7233
 
+      # Serves /livez, /readyz and /metrics without TLS. Open this port only to health checks and monitoring.
+      ETCD_LISTEN_METRICS_URLS=http://0.0.0.0:2381
       ETCD_CERT_FILE=/etc/etcd/tls/server.crt
       ETCD_KEY_FILE=/etc/etcd/tls/server.key
       ETCD_TRUSTED_CA_FILE=/etc/etcd/tls/ca.crt
@@ -42,6 +42,9 @@ write_files:
         --name ${NAME} --data-dir /var/lib/etcd \
         --listen-peer-urls ${PEER_URL} --initial-advertise-peer-urls ${PEER_URL} \
         --listen-client-urls ${CLIENT_URL} --advertise-client-urls ${CLIENT_URL}
+      # etcd notifies systemd while it is still a learner, but passes /readyz only as a voter. The loop must end with
+      # etcd, or systemd would never restart it.
+      ExecStartPost=/bin/sh -c 'until curl -fs -m 5 http://127.0.0.1:2381/readyz; do kill -0 $$MAINPID || exit; sleep 1; done'
       StateDirectory=etcd
       StateDirectoryMode=0700
       LimitNOFILE=65536
@@ -62,5 +65,11 @@ runcmd:
   - curl --fail --silent --show-error --location --output /usr/local/bin/memberflow https://packages.example/memberflow-0.1.0-linux-x86_64.pyz
   - echo "0000000000000000000000000000000000000000000000000000000000000000  /usr/local/bin/memberflow" | sha256sum --check
   - chmod 0755 /usr/local/bin/memberflow
+  # The name comes from the instance ID, because addresses are reused. Adapt the address if the machine has several.
+  - instance=$(cat /var/lib/cloud/data/instance-id)
+  - address=$(hostname -I | cut -d ' ' -f 1)
+  - echo "NAME=etcd-$instance" >>/etc/etcd/etcd.env
+  - echo "PEER_URL=https://$address:2380" >>/etc/etcd/etcd.env
+  - echo "CLIENT_URL=https://$address:2379" >>/etc/etcd/etcd.env
   - systemctl daemon-reload
   - systemctl enable --now --no-block etcd.service

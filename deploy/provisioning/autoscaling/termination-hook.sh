@@ -1,0 +1,16 @@
+#!/bin/sh
+# Removes the member of a machine that its autoscaling group retires. See docs/autoscaling.md.
+#
+#   termination-hook.sh CLUSTER NAME
+#
+# Run it outside that machine, with TEMPORAL_ADDRESS set, and run it twice:
+#   1. Before the machine is terminated. Let the termination proceed once the hook has exited with code 0.
+#   2. After the machine is gone, because a machine that was still booting may have joined since the first run.
+set -u
+cluster=${1:?usage: $0 CLUSTER NAME} name=${2:?usage: $0 CLUSTER NAME}
+
+# A refusal is what holds the termination back until the successor votes, so it must never be overridden.
+until memberflow remove "$cluster" "$name" --ignore-missing; do
+    [ $? -ne 2 ] || exit 2 # invalid input, such as an unknown cluster
+    sleep 10
+done
