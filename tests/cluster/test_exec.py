@@ -4,40 +4,15 @@ from __future__ import annotations
 
 import shutil
 import signal
-import sys
 import time
 from pathlib import Path
 
-from memberflow.local.processes import ChildProcess
+import pytest
+
+from memberflow.exec.wal import read_identity
 from support.harness.core import dead_follower, eventually, follower
-
-
-def boot(cluster, member, *flags):
-    """Start the member through `memberflow exec`, and return its process."""
-    cluster.harness.write_clusters_file()
-    member.directory.mkdir(parents=True, exist_ok=True)
-    identity = ("--name", member.name, f"--initial-advertise-peer-urls={member.peer_url}")
-    argv = [sys.executable, "-m", "memberflow", "exec", cluster.name, "--", *member.command, *identity, *flags]
-    env = {**cluster.harness.env, "TEMPORAL_GRPC_META_KEY": "secret", "ETCD_INITIAL_CLUSTER_STATE": "new"}
-    (member.directory / "exec.log").unlink(missing_ok=True)
-    member.process = ChildProcess(argv, member.directory / "exec.log", env)
-    return member.process
-
-
-def logs(process, text):
-    eventually(lambda: text in process.log.read_text() or process.exit_code() is not None, text, 120)
-    assert text in process.log.read_text(), process.last_lines()
-
-
-def lose_disk(member):
-    member.kill()
-    shutil.rmtree(member.directory / "data")
-
-
-def votes(cluster, member):
-    logs(member.process, "as learner")
-    eventually(lambda: cluster.roles()[cluster.id_of(member)] == "voter", "the promotion", 120)
-    eventually(lambda: not cluster.harness.executions.running(cluster.name), "the change to end")
+from support.harness.etcd_versions import MINORS, latest_binary
+from support.harness.exec import boot, logs, lose_disk, votes
 
 
 def test_first_boot_needs_the_marker_and_an_outage_founds_nothing(harness):
@@ -185,3 +160,112 @@ def test_a_waiting_join_gets_the_member_env_of_a_replacement(harness):
     assert repeated.code == 0, repeated
     new.start(member_env)
     assert (replace.wait().code, join.wait().code) == (0, 0)
+
+
+def test_a_successor_of_a_dead_voter_prints_the_command_until_the_policy_lets_it_replace(harness):
+    cluster = harness.cluster(fresh=True)
+    old_id, new = cluster.id_of(dead_follower(cluster)), cluster.new_member()
+    process = boot(cluster, new)
+    logs(process, f"`memberflow replace {cluster.name} {old_id} {new.name} --peer-url {new.peer_url}`")
+    cluster.policy["replace_dead_after"] = "15s"
+    harness.write_clusters_file()
+    logs(process, "because a voter is down")
+    votes(cluster, new)
+    assert (old_id in cluster.roles(), list(cluster.roles().values())) == (False, ["voter"] * 3)
+
+
+def test_a_queued_replacement_names_its_blocker_and_is_refused_once_its_old_member_is_gone(harness):
+    cluster = harness.cluster(fresh=True)
+    dead, (blocker, first, second) = follower(cluster), (cluster.new_member() for _ in range(3))
+    old_id = cluster.id_of(dead)
+    cluster.join(blocker).member_env()
+    harness.wait_for_code(cluster.workflow_id(blocker), "MemberNotStarted")
+    dead.kill()
+    eventually(lambda: cluster.progress()[old_id].state == "StateProbe", "the leader to notice")
+    replacements = []
+    for new in (first, second):
+        replacements.append(cluster.replace(old_id, new, "--only-if-down"))
+        cancel, workflow_id = f"`memberflow cancel {cluster.name} {blocker.name}`", cluster.workflow_id(new, "replace")
+        eventually(lambda: cancel in harness.waiting_for(workflow_id), "the cancel command", 60)  # noqa: B023
+    assert harness.run("cancel", cluster.name, blocker.name).code == 0
+    first.start(replacements[0].member_env())
+    outcomes = [replacement.wait().json for replacement in replacements]
+    assert [(o["outcome"], o.get("failure")) for o in outcomes] == [("replaced", None), ("refused", "OldMemberGone")]
+    assert list(cluster.roles().values()) == ["voter"] * 3
+
+
+def leftovers(member):
+    return list((member.directory / "data").glob("member.leftover-*"))
+
+
+def strand_learner(cluster, member):
+    """Let the member receive data as a learner that the worker cannot reach, and take its machine away."""
+    logs(boot(cluster, member, "--advertise-client-urls=http://127.0.0.1:1"), "ready to serve client requests")
+    member.kill()
+
+
+def test_a_rolled_back_learner_joins_again_but_a_removed_voter_does_not(harness):
+    cluster = harness.cluster(fresh=True)
+    cluster.single_use = True
+    member = follower(cluster)
+    lose_disk(member)
+    cluster.policy["stall_timeout"] = "5s"
+    strand_learner(cluster, member)
+    assert "replace this machine's former member" in member.process.log.read_text()
+    outcome = harness.run("watch", cluster.name, member.name, "--json").json
+    assert (outcome["failure"], outcome["reason"].startswith("the former")) == ("LearnerStalled", True), outcome
+    del cluster.policy["stall_timeout"]
+
+    logs(boot(cluster, member, TEMPORAL_ADDRESS="127.0.0.1:1"), "permanently removed")
+    member.kill()
+    assert not leftovers(member)
+    boot(cluster, member)
+    votes(cluster, member)
+    assert len(leftovers(member)) == 1
+
+    member.kill()
+    assert harness.run("remove", cluster.name, cluster.id_of(member), "--force").code == 0
+    logs(boot(cluster, member), "permanently removed")
+    assert len(leftovers(member)) == 1
+
+
+@pytest.mark.parametrize("command", ["cancel", "remove"])
+def test_a_learner_that_a_person_has_stopped_does_not_join_again(harness, command):
+    cluster = harness.cluster()
+    new = cluster.new_member()
+    if command == "remove":
+        cluster.policy["stall_timeout"] = "5s"
+    strand_learner(cluster, new)
+    if command == "remove":
+        assert harness.run("watch", cluster.name, new.name, "--json").json["outcome"] == "rolled-back"
+    assert harness.run(command, cluster.name, new.name, *(["--ignore-missing"] * (command == "remove"))).code == 0
+    logs(boot(cluster, new), "permanently removed")
+    assert not leftovers(new)
+
+
+@pytest.mark.parametrize("minor", MINORS)
+def test_a_restart_logs_its_ids_and_refuses_the_data_of_another_cluster(harness, minor):
+    cluster = harness.cluster(1, stable=False, binary=latest_binary(minor))
+    [member] = cluster.members
+    status = harness.run("status", cluster.name, "--json").json["status"]
+    member.kill()
+    wal_dir = member.directory / "data/member/wal"
+    (wal_dir / "bootstrap").touch()
+    files = {path: path.stat().st_ctime_ns for path in wal_dir.parents[1].rglob("*")}
+    refused = boot(cluster, member, options=("--cluster-id", "c0ffee"))
+    assert (refused.wait(60), status["cluster_id"] in refused.log.read_text()) == (2, True)
+    assert {path: path.stat().st_ctime_ns for path in wal_dir.parents[1].rglob("*")} == files
+
+    process = boot(cluster, member, options=("--cluster-id", f"0x{status['cluster_id'].upper()}"))
+    logs(process, f"member {status['leader']} of cluster {status['cluster_id']}")
+    member.wait_until_serving()
+    member.kill()
+
+    # A damaged ID must not pass for another cluster's.
+    identity, [segment] = read_identity(wal_dir), wal_dir.glob("*.wal")
+    with segment.open("r+b", buffering=0) as file:
+        header = file.read(64)
+        for offset, byte in enumerate(header):
+            file.seek(0)
+            file.write(header[:offset] + bytes([byte ^ 1]) + header[offset + 1 :])
+            assert read_identity(wal_dir) in (identity, None)

@@ -5,10 +5,12 @@ from __future__ import annotations
 import os
 import shutil
 import subprocess
+from contextlib import closing
 from uuid import uuid4
 
 import pytest
 from bare_debian import PROXY, SUITES, BareDebian
+from docker import DockerClient
 from provisioning import ROOT, Host, Tools, run, uv
 
 from memberflow.local.processes import free_port
@@ -71,6 +73,12 @@ def systemd_analyze():
 def host(harness, http_port, tmp_path):
     """Return a provisioning host, which has the CLI and Temporal's addresses but no etcd configuration."""
     return Host(harness, f"http://127.0.0.1:{http_port}", tmp_path)
+
+
+@pytest.fixture(scope="module")
+def engine(engine_address):
+    with closing(DockerClient(engine_address)) as client:
+        yield client
 
 
 @pytest.fixture(scope="session")

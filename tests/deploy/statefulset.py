@@ -2,27 +2,21 @@
 
 from __future__ import annotations
 
-import ipaddress
 import os
 import re
 import shutil
-from contextlib import closing, suppress
+from contextlib import closing
 from http.client import HTTPConnection
-from itertools import count, islice
 from pathlib import Path
-from threading import Event, Thread
 from typing import Any
-from uuid import uuid4
 
-import grpc
 import yaml
+from container_network import ContainerNetwork
 from docker import DockerClient
 from docker.models.containers import Container
-from docker.types import IPAMConfig, IPAMPool
 from provisioning import ROOT, run
 
 from memberflow.etcd.connection import etcd3
-from memberflow.etcd.stubs import rpc_pb2
 from memberflow.local.temporal_server import database_args
 from support.harness.command import CommandResult, eventually
 from support.harness.containers import temporal_container_settings
@@ -43,7 +37,7 @@ def block_with(text: str) -> str:
     return block
 
 
-class StatefulSet:
+class StatefulSet(ContainerNetwork):
     """
     The members, a worker and Temporal. The tests act as the StatefulSet controller, and Docker as the kubelet.
 
@@ -53,19 +47,9 @@ class StatefulSet:
 
     def __init__(self, engine: DockerClient, images: dict[str, str], directory: Path) -> None:
         """`images` maps the image names in the manifests to local images."""
-        self._engine, self._images, self._directory = engine, images, directory
-        self._name = f"memberflow-test-{uuid4().hex[:8]}"
-        # Docker assigns a requested address only in an explicit subnet, so let it choose a free one first.
-        trial = engine.networks.create(self._name, internal=True)
-        subnet = trial.attrs["IPAM"]["Config"][0]["Subnet"]
-        trial.remove()
-        ipam = IPAMConfig(pool_configs=[IPAMPool(subnet=subnet)])
-        self._network = engine.networks.create(self._name, internal=True, ipam=ipam)
-        self._free_addresses = ipaddress.ip_network(subnet).hosts()
-        next(self._free_addresses)  # the gateway
+        super().__init__(engine, directory)
+        self._images = images
         self.pods: dict[str, Container] = {}
-        #: The addresses of the pods.
-        self.addresses: dict[str, str] = {}
 
     def start(self) -> None:
         """Create the Secrets and the ConfigMap as documented, and start Temporal and a worker."""
@@ -133,17 +117,6 @@ class StatefulSet:
         options = [("grpc.ssl_target_name_override", service), ("grpc.enable_http_proxy", 0)]
         return closing(etcd3.client(self.addresses[name], 2379, timeout=timeout, grpc_options=options, **files))
 
-    def remove(self) -> None:
-        for container in self._engine.containers.list(all=True, filters={"network": self._name}):
-            self._remove(container)
-        self._network.remove()
-
-    def _remove(self, container: Container) -> None:
-        """Delete a container, but keep its log in the test's directory."""
-        with (self._directory / f"{container.attrs['Config']['Hostname']}.log").open("ab") as log:
-            log.write(container.logs(timestamps=True))
-        container.remove(force=True)
-
     def _volume(self, name: str) -> Path:
         path = self._directory / "volumes" / name
         path.mkdir(parents=True, exist_ok=True)
@@ -183,44 +156,3 @@ class StatefulSet:
             "security_opt": [] if security["allowPrivilegeEscalation"] else ["no-new-privileges"],
             "restart_policy": {"Name": "always"},
         }
-
-    def _run(self, settings: dict[str, Any], names: list[str]) -> tuple[Container, str]:
-        """Start a container with these DNS names, and return it with its address."""
-        address = str(next(self._free_addresses))
-        endpoint = self._engine.api.create_endpoint_config(aliases=names, ipv4_address=address)
-        network = {"network": self._name, "networking_config": {self._name: endpoint}}
-        return self._engine.containers.run(detach=True, **settings, **network), address
-
-
-class Writer:
-    """Writes numbered keys to any pod that accepts them, and remembers those that etcd acknowledged."""
-
-    def __init__(self, cluster: StatefulSet) -> None:
-        self._cluster, self._stop = cluster, Event()
-        self.acknowledged: list[bytes] = []
-        self._thread = Thread(target=self._run, daemon=True)
-        self._thread.start()
-
-    def close(self) -> None:
-        self._stop.set()
-        self._thread.join()
-
-    def lost_keys(self, name: str) -> set[bytes]:
-        """Return the acknowledged keys that are missing from a linearizable read on this member."""
-        acknowledged = set(self.acknowledged)
-        request = rpc_pb2.RangeRequest(key=b"writer/", range_end=b"writer0", keys_only=True)
-        with self._cluster.client(name) as client:
-            return acknowledged - {kv.key for kv in client.kvstub.Range(request, timeout=20).kvs}
-
-    def _run(self) -> None:
-        numbers = count()
-        while not self._stop.wait(0.1):
-            for name in list(self._cluster.addresses):
-                # Fail over to the next pod after an error, or if this one has just been deleted.
-                with suppress(grpc.RpcError, KeyError), self._cluster.client(name) as client:
-                    for number in islice(numbers, 20):
-                        key = f"writer/{number:08}".encode()
-                        client.kvstub.Put(rpc_pb2.PutRequest(key=key), timeout=1)
-                        self.acknowledged.append(key)
-                        if self._stop.wait(0.05):
-                            return

@@ -12,6 +12,7 @@ import pytest
 import yaml
 from provisioning import EXAMPLES, run
 
+from memberflow.local.processes import free_port
 from support.harness.etcd_tools import skip_unavailable
 
 USER_DATA = EXAMPLES / "cloud-init" / "user-data.yaml"
@@ -63,39 +64,54 @@ def write_files(root, files):
 
 def run_commands(url, checksum):
     """Return the `runcmd` lines as the script that cloud-init runs, for an executable with this URL and checksum."""
-    return re.sub(r"https://\S+", url, "\n".join(CONFIG["runcmd"])).replace("0" * 64, checksum)
+    return re.sub(r"https://packages\S+", url, "\n".join(CONFIG["runcmd"])).replace("0" * 64, checksum)
 
 
 @pytest.mark.timeout(3 * BOOT_TIMEOUT)
 @pytest.mark.parametrize("settings", ["flags", "config-file"])
 def test_unit_joins_restarts_and_replaces_itself_under_systemd(settings, bare_debian, dist, harness, tmp_path):
-    """`systemctl start` returns only once etcd has notified systemd, which it must do as the unit's main process."""
+    """`systemctl start` returns only once the member votes, and etcd is the unit's main process."""
     installed = bare_debian.install("systemd-sysv", "dbus", "python3", "curl")
     assert installed.code == 0, installed
     cluster = harness.cluster()
     cluster.single_use = True
-    new = cluster.new_member()
+    new, metrics = cluster.new_member("etcd-i-0abc"), f"127.0.0.1:{free_port()}"
     harness.write_clusters_file()
-    variables = {"CLUSTER": cluster.name, "NAME": new.name, "PEER_URL": new.peer_url, "CLIENT_URL": new.client_url}
-    variables["TEMPORAL_ADDRESS"] = harness.server.address
+    variables = {"CLUSTER": cluster.name, "TEMPORAL_ADDRESS": harness.server.address}
     assert list(variables) == re.findall(r"^(?!ETCD_)(\w+)=", FILES[ENV_FILE], re.MULTILINE)
-    files = {**FILES, ENV_FILE: "".join(f"{key}={value}\n" for key, value in variables.items())}
+    variables["ETCD_LISTEN_METRICS_URLS"] = f"http://{metrics}"
+    files = {
+        ENV_FILE: "".join(f"{key}={value}\n" for key, value in variables.items()),
+        UNIT: FILES[UNIT].replace("127.0.0.1:2381", metrics),
+        "/var/lib/cloud/data/instance-id": "i-0abc\n",
+    }
     if settings == "config-file":
-        files[UNIT] = re.sub(r"\\\n(.*\\\n)*.*", "--config-file /etc/etcd/etcd.yaml", FILES[UNIT])
+        files[UNIT] = re.sub(r"\\\n(.*\\\n)*.*", "--config-file /etc/etcd/etcd.yaml", files[UNIT], count=1)
         config = {"name": new.name, "data-dir": "/var/lib/etcd", "initial-cluster-state": "new"}
         config |= dict.fromkeys(("listen-peer-urls", "initial-advertise-peer-urls"), new.peer_url)
         config |= dict.fromkeys(("listen-client-urls", "advertise-client-urls"), new.client_url)
+        config["listen-metrics-urls"] = f"http://{metrics}"
         files["/etc/etcd/etcd.yaml"] = yaml.safe_dump(config)
     write_files(bare_debian.directory, files)
     shutil.copy(new.binary, bare_debian.directory / "usr/local/bin/etcd")
     [executable] = dist.glob("*.pyz")
     watch = f"TEMPORAL_ADDRESS={harness.server.address} memberflow watch {cluster.name} {new.name} --json >{tmp_path}"
+    runcmd = run_commands(executable.as_uri(), hashlib.sha256(executable.read_bytes()).hexdigest())
+    runcmd = runcmd.replace("https://$address:2380", new.peer_url).replace("https://$address:2379", new.client_url)
+    cluster.join(new, "--hold-before", "promote")
     script = f"""
         trap 'systemctl disable --now etcd; rm -rf /var/lib/etcd; journalctl -u etcd -o cat | grep -v ^{{ >&2' EXIT
         id etcd || useradd --system etcd
         export SHIV_ROOT=/var/cache/memberflow
-        {run_commands(executable.as_uri(), hashlib.sha256(executable.read_bytes()).hexdigest())}
+        {runcmd}
+        show() {{ systemctl show etcd --value --property=$1; }}
+        until curl -fs http://{metrics}/livez && [ $(show SubState) != start ]; do sleep 0.2; done
+        [ $(show SubState) = start-post ]
+        kill -9 $(show MainPID)
+        until [ $(show NRestarts) = 1 ] && [ $(show SubState) = start-post ]; do sleep 0.2; done
+        TEMPORAL_ADDRESS={harness.server.address} memberflow resume {cluster.name} {new.name}
         systemctl start etcd
+        curl -fs http://{metrics}/readyz
         {watch}/joined.json
         readlink /proc/$(systemctl show etcd --property=MainPID --value)/exe
 
@@ -107,6 +123,7 @@ def test_unit_joins_restarts_and_replaces_itself_under_systemd(settings, bare_de
         systemctl stop etcd
         rm -r /var/lib/etcd/member
         systemctl start etcd
+        curl -fs http://{metrics}/readyz
         {watch}/replaced.json
         systemctl show etcd --property=ActiveState,NRestarts
         """
@@ -128,5 +145,7 @@ def test_executable_installed_only_if_checksum_matches(tmp_path, checksum_matche
     (tmp_path / "systemctl").chmod(0o755)
     checksum = hashlib.sha256(program.read_bytes()).hexdigest() if checksum_matches else "1" * 64
     script = run_commands(program.as_uri(), checksum).replace("/usr/local/bin/memberflow", str(installed))
+    (tmp_path / "instance-id").write_text("i-0abc\n")
+    script = re.sub("/var/lib/cloud/data|/etc/etcd", str(tmp_path), script)
     result = run("sh", "-c", script, env={"PATH": f"{tmp_path}:/usr/bin:/bin"})
     assert (result.code == 0, started.exists(), os.access(installed, os.X_OK)) == (checksum_matches,) * 3, result

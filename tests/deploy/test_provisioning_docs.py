@@ -2,9 +2,18 @@
 
 from __future__ import annotations
 
+import json
 import re
+import shutil
+import textwrap
+from concurrent.futures import ThreadPoolExecutor
 
+import pytest
 from provisioning import EXAMPLES, PAGE
+
+from memberflow.local.processes import free_port
+from support.harness.command import eventually
+from support.harness.secure_cluster import SecureCluster
 
 BLOCKS = re.findall(r"^```sh\n(.*?)^```", PAGE, re.MULTILINE | re.DOTALL)
 
@@ -27,6 +36,70 @@ def run_block(block, host, cluster, member):
     cluster.cleanups.append(lambda: host.kill_pid_in(host.directory / f"{member.name}.pid"))
     script = re.sub("|".join(map(re.escape, substitutions)), lambda match: substitutions[match[0]], block)
     return host.run("sh", "-ec", script)
+
+
+@pytest.mark.timeout(30 * 60)
+def test_machine_is_set_up_bootstrapped_and_retired_under_systemd(bare_debian, dist, harness, etcd_binary, tmp_path):
+    """The first founding member follows the page. The other two run on the host, and start once it has its marker."""
+    section = PAGE.partition("\n### Set up a machine\n")[2].partition("\n## ")[0]
+    cluster = SecureCluster(tmp_path, etcd_binary)
+    substitutions = {"temporal.example:7233": harness.server.address, "127.0.0.1:2381": f"127.0.0.1:{free_port()}"}
+    for number, member in enumerate(cluster.members, 11):
+        substitutions[f"https://10.0.0.{number}:2379"] = member.client_url
+        substitutions[f"https://10.0.0.{number}:2380"] = member.peer_url
+    for placeholder, value in substitutions.items():
+        section = section.replace(placeholder, value)
+    blocks = map(textwrap.dedent, re.findall(r"^ *```\w+\n(.*?)^ *```", section, re.MULTILINE | re.DOTALL))
+    clusters_file, config, unit, start, bootstrap, retire = blocks
+
+    installed = bare_debian.install("systemd-sysv", "dbus", "python3", "curl")
+    assert installed.code == 0, installed
+    root = bare_debian.directory
+    (root / "etc/etcd/tls").mkdir(parents=True, exist_ok=True)
+    for file in re.findall(r"/etc/etcd/tls/(\S+)", config):
+        (root / "etc/etcd/tls" / file).write_text((tmp_path / re.sub("server|peer", "member", file)).read_text())
+    (root / "etc/etcd/etcd.yaml").write_text(config)
+    (root / "etc/systemd/system/etcd.service").write_text(unit)
+    shutil.copy(etcd_binary, root / "usr/local/bin/etcd")
+    script = f"""
+        trap 'systemctl disable --now etcd; rm -rf /var/lib/etcd; journalctl -u etcd -o cat | grep -v ^{{ >&2' EXIT
+        id etcd || useradd --system etcd
+        install -m 0755 {next(dist.glob("*.pyz"))} /usr/local/bin/memberflow
+        {start}
+        until journalctl --boot -u etcd | grep -q NoMemberResponds; do sleep 0.5; done
+        {bootstrap}
+        touch {tmp_path}/marked
+        systemctl start etcd
+        [ -L /etc/systemd/system/multi-user.target.wants/etcd.service ]
+
+        memberflow status prod --json >{tmp_path}/status.json
+        id=$(python3 -c 'import json; print(json.load(open("{tmp_path}/status.json"))["status"]["cluster_id"])')
+        sed -i "s/exec prod/& --cluster-id $id/" /etc/systemd/system/etcd.service
+        systemctl daemon-reload
+        systemctl restart etcd
+        journalctl --boot -u etcd | grep -q "memberflow: .* of cluster $id"
+
+        {retire}
+        [ $(systemctl is-active etcd) != active ] && [ $(systemctl is-active etcd) != activating ]
+        """
+    harness.more_tables = re.sub(r'"(\w+\.(crt|key))"', rf'"{tmp_path}/\1"', clusters_file)
+    harness.more_tables += "[clusters.prod.policy]\nmin_voters = 2\n"
+    harness.write_clusters_file()
+    try:
+        with ThreadPoolExecutor() as pool:
+            env = {"TEMPORAL_ADDRESS": harness.server.address}
+            booted = pool.submit(bare_debian.boot, script, tmp_path.parent, env, timeout=10 * 60)
+            eventually(lambda: booted.done() or (tmp_path / "marked").exists(), "the marker", 10 * 60)
+            founders = re.search(r"initial-cluster: (.*)", config)[1]
+            for member in cluster.members[1:]:
+                member.start({"ETCD_INITIAL_CLUSTER": founders, "ETCD_INITIAL_ADVERTISE_PEER_URLS": member.peer_url})
+        assert booted.result().code == 0, booted.result()
+        before = json.loads((tmp_path / "status.json").read_text())
+        after = harness.run("status", "prod", "--json").json
+        assert [len(result["status"]["members"]) for result in (before, after)] == [3, 2]
+    finally:
+        harness.more_tables = ""
+        cluster.stop()
 
 
 def test_join_script_adds_a_voter(host, harness):

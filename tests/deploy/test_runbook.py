@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import re
 from http.server import BaseHTTPRequestHandler, HTTPServer
 from threading import Thread
@@ -10,10 +11,11 @@ import pytest
 from provisioning import ROOT
 
 from support.harness.etcd_tools import tool
+from support.harness.exec import boot, logs, lose_disk, votes
 
 TIMEOUT = 10 * 60
 PAGE = (ROOT / "docs" / "runbook.md").read_text()
-# Recovery from a loss of quorum needs a broken cluster, so tests/cluster/test_runbook_commands.py covers it.
+# Recovery from a loss of quorum needs a broken cluster, so it has tests of its own.
 QUORUM_LOSS = PAGE.partition("\n## The cluster has lost quorum\n")[2].partition("\n## ")[0]
 BLOCKS = re.findall(r"^ *```sh\n(.*?)^ *```", PAGE.replace(QUORUM_LOSS, ""), re.MULTILINE | re.DOTALL)
 
@@ -65,3 +67,39 @@ def test_runbook_commands_succeed_in_order(host, harness, webhook):
     assert result.code == 0, result
     assert host.voters(cluster) == {"etcd-1", "etcd-2", "etcd-4"}
     assert ['"replaced"' in text for text in webhook_bodies] == [True]
+
+
+@pytest.mark.timeout(2 * TIMEOUT)
+def test_snapshot_is_restored_beside_a_waiting_exec(host, harness):
+    """All three machines have lost their disks. The second one is started before `cluster_id` has been updated."""
+    procedure = QUORUM_LOSS.partition("### No voter has its data")[2]
+    move_aside, restore = re.findall(r"^ *```sh\n(.*?)^ *```", procedure, re.MULTILINE | re.DOTALL)
+    cluster = harness.cluster(fresh=True)
+    cluster.single_use = True
+    first, second, _ = cluster.members
+    cluster.access["cluster_id"] = harness.run("status", cluster.name, "--json").json["status"]["cluster_id"]
+    etcdctl = (tool("etcdctl"), f"--endpoints={first.client_url}")
+    assert host.run(*etcdctl, "put", "key", "saved").code == 0
+    assert host.run(*etcdctl, "snapshot", "save", "etcd.db", cwd=host.directory).code == 0
+    for member in cluster.members:
+        lose_disk(member)
+    logs(boot(cluster, first), "(ClusterUnreachable)")
+
+    first.stop()
+    script = move_aside.replace("systemctl stop etcd", "") + restore.replace("etcdutl", str(tool("etcdutl")))
+    script = script.replace("/var/lib/etcd", str(first.directory / "data")).replace("etcd:", f"{os.getuid()}")
+    restored = host.run("sh", "-exc", script.replace("https://10.0.0.11:2380", first.peer_url), cwd=host.directory)
+    assert restored.code == 0, restored
+    logs(boot(cluster, first), "of cluster")
+    new_id = re.search(r"of cluster (\w+)", first.process.log.read_text())[1]
+    first.wait_until_serving()
+
+    logs(boot(cluster, second), f'set cluster_id = "{new_id}"')
+    assert "(WrongCluster) (WrongCluster)" not in second.process.log.read_text()
+    cluster.access["cluster_id"] = new_id
+    harness.write_clusters_file()
+    votes(cluster, second)
+    assert host.run(tool("etcdctl"), f"--endpoints={second.client_url}", "get", "key").stdout.split() == [
+        "key",
+        "saved",
+    ]
