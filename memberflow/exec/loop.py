@@ -25,7 +25,7 @@ from memberflow.exec.etcd_command import EtcdCommand, setting_of
 from memberflow.exec.rules import Action, Observation, OpenChange, Replace, decide, update_sightings
 from memberflow.membership.model.member_env import build_member_env, required_flags
 from memberflow.membership.model.names import check_name, check_peer_url
-from memberflow.membership.model.status import ClusterStatus
+from memberflow.membership.model.status import ClusterStatus, State
 from memberflow.membership.model.verdicts import Wait
 from memberflow.membership.reasons.codes import Code
 from memberflow.membership.reasons.failures import Failure
@@ -283,6 +283,9 @@ class Boot:
         self._expects_cancellation, self._waiting_since = False, time.monotonic()
         self._presumes_lost_disk = isinstance(action, Replace)
         launch.log(f"requested to {self._describe(request)}")
+        if action is Action.JOIN and isinstance(status := self._observed.status, ClusterStatus):
+            for voter in status.voters_in(State.DOWN):
+                launch.log(f"warning: {voter.label} is down, and a join does not replace it (see replace_dead_after)")
 
     async def _cancel(self, action: Action) -> None:
         assert self._client

@@ -28,7 +28,6 @@ from memberflow.messages.outcomes import Outcome
 _UP_VIA_LEADER_PROOF = 5.0
 # etcd preallocates its current WAL segment and the next one (SegmentSizeBytes in server/storage/wal/wal.go).
 _WAL_BYTES = 2 * 64_000_000
-_MOUNT_HINT = "if this machine should have data, check --data-dir and its mount"
 
 
 class Action(Enum):
@@ -242,7 +241,7 @@ def _join_or_replace(observed: Observation, status: ClusterStatus) -> Action | R
         return Wait(message, code=Code.REPLACEMENT_PENDING)
     if voter_in_doubt := next((m for m in candidates if m in unknown), None):
         message = f"the state of {voter_in_doubt.label} is unknown, so this machine neither replaces it nor joins"
-        hint = "" if status.progress else "replace_dead_after needs the worker to read the leader's `/debug/vars`"
+        hint = "if this persists, check that the worker can read the leader's `/debug/vars` and `/metrics`"
         return Wait(message, hint, code=Code.OLD_MEMBER_STATE_UNKNOWN)
     message = f"{candidates[0].label} is running with this machine's name"
     return Wait(message, "give this machine its own --name", code=Code.POSSIBLE_CLONE)
@@ -318,12 +317,15 @@ def _wait_if_clone(observed: Observation, status: ClusterStatus, member: Member)
             f"has been down for start_timeout ({format_duration(timeout)})"
         )
         return Wait(message, f"if its data is lost, run `{command}`", code=Code.CLONE_GRACE_PERIOD)
-    if down_for < MIN_DOWNTIME.total_seconds():
+    # A member with another name is another machine's, whose address has been reused.
+    period = (member.name not in ("", observed.name) and observed.policy.replace_dead_after) or MIN_DOWNTIME
+    if down_for < period.total_seconds():
         message = (
             f"{member.label} has this machine's peer URL, so its data seems to be lost; this machine replaces it if "
-            f"it stays down for {format_duration(MIN_DOWNTIME)}"
+            f"it stays down for {format_duration(period)}"
         )
-        return Wait(message, _MOUNT_HINT, code=Code.REPLACEMENT_PENDING)
+        hint = "if this machine should have data, check --data-dir and its mount"
+        return Wait(message, hint, code=Code.REPLACEMENT_PENDING)
     return None
 
 

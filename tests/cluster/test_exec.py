@@ -167,6 +167,7 @@ def test_a_successor_of_a_dead_voter_prints_the_command_until_the_policy_lets_it
     old_id, new = cluster.id_of(dead_follower(cluster)), cluster.new_member()
     process = boot(cluster, new)
     logs(process, f"`memberflow replace {cluster.name} {old_id} {new.name} --peer-url {new.peer_url}`")
+    logs(process, "a join does not replace it")
     cluster.policy["replace_dead_after"] = "15s"
     harness.write_clusters_file()
     logs(process, "because a voter is down")
