@@ -47,9 +47,11 @@ def test_user_data_matches_cloud_init_schema(cloud_config_schema, tools):
 
 
 def test_unit_passes_systemd_analyze(systemd_analyze, tmp_path):
-    """The unit is verified in a root directory that contains only the program that it runs."""
-    write_files(tmp_path, {**FILES, "/usr/local/bin/memberflow": "#!/bin/sh\n"})
-    (tmp_path / "usr/local/bin/memberflow").chmod(0o755)
+    """The unit is verified in a root directory that contains only the programs that it runs."""
+    programs = dict.fromkeys(("/usr/local/bin/memberflow", "/bin/sh"), "#!/bin/sh\n")
+    write_files(tmp_path, FILES | programs)
+    for program in programs:
+        (tmp_path / program[1:]).chmod(0o755)
     shutil.copytree("/lib/systemd/system", tmp_path / "usr/lib/systemd/system", symlinks=True)
     command = (systemd_analyze, "verify", "--man=no", f"--root={tmp_path}", "etcd.service")
     result = run(*command, env={"PATH": "/usr/bin:/bin"})
