@@ -10,11 +10,11 @@ from dataclasses import dataclass, field, replace
 from functools import cache, cached_property, partial, reduce
 from itertools import combinations
 
+from memberflow.exec import rules as boot
+from memberflow.exec.disk import Disk
 from memberflow.membership.config.policy import Policy
-from memberflow.membership.model.disk import Disk
 from memberflow.membership.model.status import LIVE, ClusterStatus, State
 from memberflow.membership.model.verdicts import Ready, Refuse, StepContext, Wait, first_refusal
-from memberflow.membership.rules import boot
 from memberflow.membership.rules.guards import evaluate_stop
 from memberflow.membership.rules.move_leader import transferee
 from memberflow.membership.steps import ADD, MOVE, PROMOTE, REMOVE, ROLLBACK, Step
@@ -179,7 +179,7 @@ class _Checker:
             decision = f"exec on a clone of {name_of(member)} chooses {action}"
             if action in (boot.Action.BOOTSTRAP, boot.Action.RESTART):
                 self._require(observation, evidence, partial(_story, decision, lambda _: "the cluster exists"))
-            elif action is boot.Action.REPLACE:
+            elif isinstance(action, boot.Replace):
                 harm = partial(oracle.harm_of_calling_down, member=member)
                 self._require(observation, evidence, partial(_story, decision, harm))
 
