@@ -10,7 +10,7 @@ import inspect
 from collections.abc import Iterator
 from datetime import timedelta
 from types import NoneType
-from typing import Any, get_args, get_origin, get_type_hints
+from typing import Annotated, Any, get_args, get_origin, get_type_hints
 
 import pytest
 from pydantic import TypeAdapter, ValidationError
@@ -31,7 +31,7 @@ from worker import WORKFLOWS
 NEWER = "from-a-newer-version"
 #: Values for the fields that have validators.
 VALID = {"initial_cluster": "n=http://a:1", "initial_advertise_peer_urls": "http://a:1"}
-SCALARS = {str: "n", int: 1, float: 1.0, bool: True, timedelta: "1s"}
+SCALARS = {str: "n", int: 1, float: 1.0, bool: True, timedelta: "30s"}
 #: The member env is handed to etcd, and any other state would make etcd bootstrap a new cluster.
 STRICT_FIELD = "initial_cluster_state"
 
@@ -50,6 +50,8 @@ def example(annotation: Any) -> Any:
     """Return a JSON value of this type in which no field is null or empty."""
     annotation = alternatives(annotation)[0]
     arguments = get_args(annotation)
+    if get_origin(annotation) is Annotated:
+        return example(arguments[0])
     if types := field_types(annotation):
         return {name: VALID.get(name) or example(field_type) for name, field_type in types.items()}
     if get_origin(annotation) is dict:
