@@ -108,7 +108,7 @@ def write_join_record(command: EtcdCommand, workflow_id: str, run_id: str) -> No
     """Record which change has added the member. Without the record, the member merely does not rejoin by itself."""
     from memberflow.local.files import write_atomically
 
-    path = _join_record_path(command)
+    path = join_record_path(command)
     try:
         _create_private_directory(path.parent)
         write_atomically(path, f"{workflow_id} {run_id}\n".encode(), 0o600)
@@ -119,17 +119,17 @@ def write_join_record(command: EtcdCommand, workflow_id: str, run_id: str) -> No
 def read_join_record(command: EtcdCommand) -> tuple[str, str] | None:
     """Return the workflow ID and run ID of the change that added the member, or None if there is no valid record."""
     with suppress(OSError, ValueError):
-        workflow_id, run_id = _join_record_path(command).read_text().split()
+        workflow_id, run_id = join_record_path(command).read_text().split()
         return workflow_id, run_id
     return None
 
 
 def remove_join_record(command: EtcdCommand) -> None:
     with suppress(OSError):
-        _join_record_path(command).unlink()
+        join_record_path(command).unlink()
 
 
-def _join_record_path(command: EtcdCommand) -> Path:
+def join_record_path(command: EtcdCommand) -> Path:
     return command.data_dir / "member" / _JOIN_RECORD
 
 

@@ -66,6 +66,8 @@ class Boot:
         self._has_seen_cluster = False
         #: The run that this process last submitted or saw open, until it has ended.
         self._followed: Handle | None = None
+        #: The workflow and run IDs of a change whose learner an earlier process has started, but without leaving data.
+        self._recorded = launch.read_join_record(etcd)
         self._change: ChangeStatus | None = None
         #: The request of the change that was last seen open, and the one to submit again after cancelling it.
         self._request: NewMemberRequest | None = None
@@ -128,6 +130,10 @@ class Boot:
 
     async def _observe_change(self, client: Client) -> OpenChange | None:
         status = self._change = await open_change_adding(client, self._settings, self._join.cluster, self._join.name)
+        recorded, self._recorded = self._recorded, None
+        if recorded:  # the service has restarted, and must not undo a cancellation of that change
+            self._followed = client.get_workflow_handle(recorded[0], run_id=recorded[1])
+            self._observed = replace(self._observed, is_joining=True)
         if status is None:
             if self._followed:
                 await self._hold_after_change(client, self._followed)
@@ -168,6 +174,8 @@ class Boot:
         end = status.end
         if end.failure == Failure.CANCELLED or status.run.cancel_requested or status.run.status == "terminated":
             hint = "restart this command to try again, or run `memberflow join` or `memberflow replace` for this member"
+            if launch.read_join_record(self._etcd) == (handle.id, handle.run_id):
+                hint = f"delete {launch.join_record_path(self._etcd)} and {hint}"
             self._hold = Reason("the request to add this machine was cancelled", hint, Failure.CANCELLED), float("inf")
             return
         if end.failure == Failure.OLD_MEMBER_GONE:
@@ -300,7 +308,12 @@ class Boot:
             # A replacement may already have removed its old member.
             resumed = {"ignore_missing": True} if isinstance(self._request, ReplaceRequest) else {}
             self._request_to_repeat = self._request.model_copy(update=resumed)
-        await cancel(self._client, self._change.run, f"{caller_identity()}, because {cause}")
+        launch.remove_join_record(self._etcd)  # after a restart, this cancellation would look like a person's
+        try:
+            await cancel(self._client, self._change.run, f"{caller_identity()}, because {cause}")
+        except (CommandError, RPCError):
+            self._expects_cancellation = False
+            raise
 
     def _describe(self, request: NewMemberRequest) -> str:
         if not isinstance(request, ReplaceRequest):

@@ -13,7 +13,7 @@ from enum import Enum, auto
 from memberflow.exec.disk import Disk, FreeSpace, Identity
 from memberflow.membership.config.duration import format_duration
 from memberflow.membership.config.policy import MIN_DOWNTIME, Policy
-from memberflow.membership.model.names import is_same_url
+from memberflow.membership.model.names import is_same_host, is_same_url
 from memberflow.membership.model.status import ClusterStatus, Member, State, foreign_learners, has_never_started
 from memberflow.membership.model.verdicts import Wait
 from memberflow.membership.reasons.codes import Code
@@ -201,7 +201,8 @@ def is_rolled_back_learner(data: Identity, outcome: Outcome) -> bool:
     attempt would fail in the same way, or overrule a person.
     """
     is_same_member = (outcome.cluster_id, outcome.member_id) == (data.cluster_id, data.member_id)
-    return is_same_member and outcome.failure in TIMEOUTS and ROLLBACK.name in outcome.attempts
+    was_removed = ROLLBACK.name in outcome.attempts and Code.TOO_LATE_TO_ROLL_BACK not in outcome.warning_codes
+    return is_same_member and was_removed and outcome.failure in TIMEOUTS
 
 
 # ---- A machine whose peer URL is not in the member list ----
@@ -274,7 +275,7 @@ def _decide_as_member(observed: Observation, status: ClusterStatus) -> Action | 
             return Wait(message, code=Code.POSSIBLE_CLONE)
         if change and is_ours:
             return _start_if_claimed(observed, change, member)
-        return _follow(change) if change else Action.JOIN
+        return _decide_as_new_machine(observed, status)
     if change and change.presumed_down == member.id and observed.sightings.has_responded and status.is_running(member):
         return Action.WITHDRAW
     if wait := _wait_if_clone(observed, status, member):
@@ -317,8 +318,13 @@ def _wait_if_clone(observed: Observation, status: ClusterStatus, member: Member)
             f"has been down for start_timeout ({format_duration(timeout)})"
         )
         return Wait(message, f"if its data is lost, run `{command}`", code=Code.CLONE_GRACE_PERIOD)
-    # A member with another name is another machine's, whose address has been reused.
-    period = (member.name not in ("", observed.name) and observed.policy.replace_dead_after) or MIN_DOWNTIME
+    # A member with another name is another machine's, whose address has been reused. Replacing that is opt-in.
+    is_added = observed.change is not None and observed.change.member_id == member.id
+    is_own = is_added or not member.name or is_same_host(member.name, observed.name)
+    if not (period := MIN_DOWNTIME if is_own else observed.policy.replace_dead_after):
+        message = f"{member.label} is down and has this machine's peer URL, but another name"
+        hint = f"if it is gone for good, run `{command}`, or set replace_dead_after in the cluster's policy"
+        return Wait(message, hint, code=Code.IDENTITY_UNCLEAR)
     if down_for < period.total_seconds():
         message = (
             f"{member.label} has this machine's peer URL, so its data seems to be lost; this machine replaces it if "

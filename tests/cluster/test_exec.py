@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
+import re
 import shutil
 import signal
+import sys
 import time
 from pathlib import Path
 
 import pytest
 
 from memberflow.exec.wal import read_identity
+from memberflow.local.processes import ChildProcess
 from support.harness.core import dead_follower, eventually, follower
 from support.harness.etcd_versions import MINORS, latest_binary
 from support.harness.exec import boot, logs, lose_disk, votes
@@ -228,6 +231,47 @@ def test_a_rolled_back_learner_joins_again_but_a_removed_voter_does_not(harness)
     assert harness.run("remove", cluster.name, cluster.id_of(member), "--force").code == 0
     logs(boot(cluster, member), "permanently removed")
     assert len(leftovers(member)) == 1
+
+
+def test_a_cancellation_is_final_for_a_learner_whose_etcd_never_created_any_data(harness):
+    cluster = harness.cluster()
+    new = cluster.new_member()
+    assert boot(cluster, new, "--log-level=invalid").wait(120)
+    logs(new.process, "as learner")
+    assert harness.run("cancel", cluster.name, new.name).code == 0
+    logs(boot(cluster, new), "(Cancelled)")
+    assert cluster.counts() == (1, 0, 1)
+
+    new.kill()
+    Path(re.search(r"delete (\S+)", new.process.log.read_text())[1]).unlink()
+    boot(cluster, new)
+    votes(cluster, new)
+
+
+def run_hook(harness, cluster, name: str) -> None:
+    hook = Path(__file__).parents[2] / "deploy" / "provisioning" / "autoscaling" / "termination-hook.sh"
+    env = {**harness.env, "PATH": f"{Path(sys.executable).parent}:{harness.env['PATH']}"}
+    process = ChildProcess([str(hook), cluster.name, name], harness.directory / f"hook-{cluster.name}.log", env)
+    cluster.cleanups.append(process.kill)
+    assert process.wait(60) == 0, process.last_lines()
+
+
+def test_the_termination_hook_cancels_the_machines_join_and_removes_a_namesake(harness):
+    cluster = harness.cluster(fresh=True)
+    first = cluster.new_member("retired")
+    join = cluster.join(first)
+    join.member_env()
+    run_hook(harness, cluster, first.name)
+    assert (join.wait().json["outcome"], len(cluster.roles())) == ("cancelled", 3)
+
+    # The machine joins again after each run of the hook, as one does that has lost its disk.
+    for _ in range(2):
+        shutil.rmtree(first.directory / "data", ignore_errors=True)
+        boot(cluster, first)
+        votes(cluster, first)
+        run_hook(harness, cluster, first.name)
+        assert len(cluster.roles()) == 3
+        first.kill()
 
 
 @pytest.mark.parametrize("command", ["cancel", "remove"])

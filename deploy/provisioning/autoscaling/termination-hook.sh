@@ -10,7 +10,19 @@ set -u
 cluster=${1:?usage: $0 CLUSTER NAME} name=${2:?usage: $0 CLUSTER NAME}
 
 # A refusal is what holds the termination back until the successor votes, so it must never be overridden.
-until memberflow remove "$cluster" "$name" --ignore-missing; do
+member=$name
+until outcome=$(memberflow remove "$cluster" "$member" --ignore-missing --json); do
     [ $? -ne 2 ] || exit 2 # invalid input, such as an unknown cluster
+    echo "$outcome" >&2
+    case $outcome in
+    *'"BeingJoined"'*)
+        # The machine's own request must not outlive it: a queued replacement would remove a voter for nobody.
+        memberflow cancel "$cluster" "$name" && continue ;;
+    *'"NameReused"'*)
+        # The machine has joined again since the first run. A name is never another machine's, so use the ID.
+        member=$(COLUMNS=500 memberflow status "$cluster" | awk -v name="$name" '$1 == name { print $2; exit }')
+        [ -z "$member" ] || continue
+        member=$name ;;
+    esac
     sleep 10
 done
