@@ -11,6 +11,7 @@ import pytest
 from memberflow.etcd import silent_members
 from memberflow.etcd.health_check import HealthCheck
 from memberflow.etcd.silent_members import ContactCheck
+from memberflow.exec import rules as exec_rules
 from memberflow.membership.model import failure_tolerance, versions
 from memberflow.membership.model.status import ClusterStatus
 from memberflow.membership.reasons import wording
@@ -43,6 +44,13 @@ BUGS = {
         "return True or not broken",
         ONE_FAULT,
         "ok-to-stop",
+    ),
+    "exec replaces an unknown voter": (
+        exec_rules._join_or_replace,
+        "_is_dead(observed, status, m)",
+        "m in (*down, *unknown)",
+        ONE_FAULT,
+        "exec as m8",
     ),
     "too cautious": (remove.keeps_quorum, ">= 0", ">= 1", ONE_FAULT, "would be harmless"),
     "partitions ignored": (

@@ -27,6 +27,7 @@ from tools.model_check.worlds import LEADER, LEARNER, ZOMBIE, Condition, Event, 
 
 NEW_MEMBER = 8
 DEFAULT_POLICY, LOOSE_POLICY = Policy(), Policy(min_voters=1)
+AUTOSCALING_POLICY = Policy(replace_dead_after="10m")
 _CONTEXT = StepContext("c", f"{CLUSTER_ID:x}", name_of(NEW_MEMBER), DEFAULT_POLICY, (peer_url(NEW_MEMBER),))
 _NEW_MEMBER = {"cluster": "c", "name": name_of(NEW_MEMBER), "peer_urls": (peer_url(NEW_MEMBER),)}
 # Beyond this many faults, the hints are not followed, and a world with a learner is asked only about that learner.
@@ -165,22 +166,24 @@ class _Checker:
                 self._require(observation, evidence, lambda _, story=story: story)
 
     def _check_boot(self, observation: Observation) -> None:
-        """`exec` on a machine without data never founds a cluster, or asks to remove a member that is running."""
+        """`exec` on a machine without data never bootstraps a cluster, or asks to remove a member that is running."""
         evidence = observation.probe()
         if not isinstance(status := evidence.result, ClusterStatus):
             return
-        for member in self._targets:
-            observed = boot.Observation("c", name_of(member), (peer_url(member),), Disk(), status)
-            for now in (0.0, 1e6):
-                observed = replace(observed, now=now)
-                observed = replace(observed, sightings=boot.update_sightings(observed))
+        # The members whose name and peer URL the machine has, and its policy.
+        machines = [(NEW_MEMBER, NEW_MEMBER, AUTOSCALING_POLICY), *((m, m, DEFAULT_POLICY) for m in self._targets)]
+        faulty = {member for fault in self.world.faults for member in fault.members}
+        machines += [(*pair, AUTOSCALING_POLICY) for m in faulty for pair in ((m, NEW_MEMBER), (NEW_MEMBER, m))]
+        for name, url, policy in machines:
+            observed = boot.Observation("c", name_of(name), (peer_url(url),), Disk(), status, policy)
+            observed = replace(observed, sightings=boot.update_sightings(observed), now=1e6)
             self.report.counts["decisions"] += 1
-            action = boot.decide(observed)
-            decision = f"exec on a clone of {name_of(member)} chooses {action}"
+            action = boot.decide(replace(observed, sightings=boot.update_sightings(observed)))
+            decision = f"exec as {name_of(name)} at {peer_url(url)} chooses {action}"
             if action in (boot.Action.BOOTSTRAP, boot.Action.RESTART):
                 self._require(observation, evidence, partial(_story, decision, lambda _: "the cluster exists"))
             elif isinstance(action, boot.Replace):
-                harm = partial(oracle.harm_of_calling_down, member=member)
+                harm = partial(oracle.harm_of_calling_down, member=int(action.member_id))
                 self._require(observation, evidence, partial(_story, decision, harm))
 
     # ---- Steps ----
