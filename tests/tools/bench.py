@@ -240,6 +240,8 @@ async def run_join(
         outcome = await handle.result()
         timestamps["result"] = time.monotonic()
         assert outcome["outcome"] == "promoted", outcome
+        # The lock needs a worker in order to close. Otherwise the next run would queue, and repeat its preflight.
+        await harness.server.client.get_workflow_handle(cluster.lock_id).result()
         return (await handle.describe()).history_length
     finally:
         await asyncio.to_thread(worker.stop)
