@@ -18,7 +18,7 @@ from support.harness.member import Member
 CLIENT = """
 import sys
 from memberflow.etcd.client import EtcdClient
-from memberflow.membership.errors import MemberflowError
+from memberflow.membership.reasons.errors import MemberflowError
 from memberflow.membership.etcd import ConnectionConfig
 
 etcd = EtcdClient(ConnectionConfig((sys.argv[1],)))
