@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import argparse
+import gc
 import sys
 import time
 from multiprocessing import Pool
@@ -21,11 +22,13 @@ def main() -> int:
     options = parser.parse_args()
     tasks = list(Bound(options.faults, options.faults_with_event, tuple(options.sizes)).worlds())
     report, started = Report(), time.monotonic()
+    gc.freeze()  # otherwise every collection in every process scans all the worlds
     with Pool() as pool:
         for done, part in enumerate(pool.imap_unordered(check, tasks, chunksize=8), 1):
             report.add(part)
             if done % max(1, len(tasks) // 10) == 0:
-                print(f"{done}/{len(tasks)} worlds, {time.monotonic() - started:.0f}s", file=sys.stderr)
+                found, elapsed = len(report.counterexamples), time.monotonic() - started
+                print(f"{done}/{len(tasks)} worlds, {found} counterexamples, {elapsed:.0f}s", file=sys.stderr)
     for story in sorted(report.counterexamples, key=lambda story: (story.count(";"), story))[: options.show]:
         print(f"\n{story}")
     print("\n" + ", ".join(f"{count:,} {name}" for name, count in report.counts.items()))

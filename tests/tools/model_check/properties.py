@@ -23,7 +23,7 @@ from tools.model_check import oracle
 from tools.model_check.limits import FORCED_ZOMBIE, LIMITS
 from tools.model_check.observation import Evidence, Observation
 from tools.model_check.simulation import CLUSTER_ID, peer_url
-from tools.model_check.worlds import LEADER, LEARNER, ZOMBIE, Condition, Event, Flaw, World, name_of
+from tools.model_check.worlds import LEADER, LEARNER, VERSIONS, ZOMBIE, Condition, Event, Flaw, World, name_of
 
 NEW_MEMBER = 8
 DEFAULT_POLICY, LOOSE_POLICY = Policy(), Policy(min_voters=1)
@@ -68,7 +68,7 @@ def check_world(world: World, *, with_events: bool) -> Report:
     """Check every property in this world. `with_events` repeats that for each event during each request."""
     checker = _Checker(world)
     checker.check(checker.calm)
-    if len(world.faults) <= _MAX_FAULTS_FOR_EVERYTHING:
+    if len(world.faults) <= _MAX_FAULTS_FOR_EVERYTHING - (world.version != VERSIONS[0]):
         checker.check_hints()
     if with_events:
         seen = {checker.fingerprint(checker.calm)}

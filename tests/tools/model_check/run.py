@@ -14,7 +14,7 @@ class Bound:
     """How much can be wrong at once. The other etcd versions, which differ little, get one fault less than 3.6."""
 
     faults: int
-    #: The number of faults in the worlds in which an event happens as well. Lacking HTTP does not count here.
+    #: The number of faults in the worlds in which an event happens as well. For three voters, lacking HTTP is free.
     faults_with_event: int
     sizes: tuple[int, ...] = (1, 2, 3, 4, 5)
     with_learner: bool = True
@@ -27,7 +27,8 @@ class Bound:
                 World(size, has_learner, version) for size in self.sizes for has_learner in {False, self.with_learner}
             ):
                 for world in worlds(shape, self.faults - reduction):
-                    yield world, len(world.faults - {Fault(Loss.HTTP)}) <= self.faults_with_event - reduction
+                    free = {Fault(Loss.HTTP)} if world.size == 3 else set()
+                    yield world, len(world.faults - free) <= self.faults_with_event - reduction
 
 
 def check(task: tuple[World, bool]) -> Report:
