@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterable
 from memberflow.membership.model.status import ClusterStatus
 from tools.model_check.observation import Evidence
 from tools.model_check.oracle import BLOCKED, STARTING, in_condition
-from tools.model_check.worlds import Condition, Fault, Flaw, Loss, World
+from tools.model_check.worlds import LEADER, Condition, Fault, Flaw, Loss, World
 
 #: Without `/debug/vars`, --force takes the operator's word that a member is not a zombie. No world stands for that.
 FORCED_ZOMBIE = "Forced zombie"
@@ -33,6 +33,8 @@ def unreachable_voter(world: World, evidence: Evidence) -> World:
 def uncompared_data(world: World, evidence: Evidence) -> World:
     """Divergence is found only between voters that complete the health check."""
     unseen, voters = _unseen(world, evidence), world.voters
+    if evidence.leader != LEADER:  # a response from just after the election may be discarded as contradicting the rest
+        unseen |= {voter for voter in voters if str(voter) not in evidence.result.statuses}
     comparable = [m for m in in_condition(world, voters, Condition.HEALTHY, Condition.DIVERGED) if m not in unseen]
     comparable = [m for m in comparable if not world.are_partitioned(m, evidence.leader)]
     unnoticed = (
