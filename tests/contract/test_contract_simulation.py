@@ -85,4 +85,8 @@ def test_simulated_member_responds_like_a_real_one(harness, condition):
         config = ConnectionConfig(tuple(m.client_url for m in cluster.members))
         shared = SharedState(RpcClient(config))
         actual = observe(EtcdClient(config, shared=shared), shared.rpc, cluster.id_of(member), member.client_url)
+    if condition is Condition.HUNG_DISK:
+        # Real etcd does either, presumably depending on whether a database commit is pending when the disk hangs. The
+        # simulation shows one after the other.
+        assert {actual.pop("Status"), expected.pop("Status")} <= {"OK", "timeout"}
     assert actual == expected
