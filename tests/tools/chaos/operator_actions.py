@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import time
-from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from support.harness.core import eventually
@@ -50,12 +49,16 @@ def perform_operator_action(testbed: Testbed, step: Step, changes: list[RunningC
     def try_command(command: str) -> bool:
         subcommand, target = command.split()
         workflow_id = {"lock": testbed.cluster.lock_id, "change": change.workflow_id}[target]
-        with suppress(AssertionError):
+        try:
             extra_args = _EXTRA_ARGS.get(subcommand, ())
             testbed.harness.temporal("workflow", subcommand, "--workflow-id", workflow_id, *extra_args)
-            result.operator_commands.append(command)
-            return True
-        return False
+        except AssertionError as error:
+            result.operator_errors[command] = str(error)
+            if "workflow is not paused" in str(error):
+                try_command(f"pause {target}")  # as the runbook says
+            return False
+        result.operator_commands.append(command)
+        return True
 
     if step.operator_delay is None:
         rpc = step.rpc(change.operation)
