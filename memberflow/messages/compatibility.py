@@ -13,7 +13,9 @@ from functools import cache
 from types import NoneType, UnionType
 from typing import Any, Literal, TypeVar, Union, get_args, get_origin, get_type_hints
 
-from pydantic import BaseModel, TypeAdapter
+from pydantic import BaseModel, TypeAdapter, ValidationError
+
+from memberflow.membership.config.policy import Policy
 
 T = TypeVar("T")
 
@@ -27,7 +29,7 @@ def read_payload(payload_type: type[T], data: object) -> T:
     """
     Parse decoded JSON as `payload_type`, ignoring unknown fields and reading unknown values as "unknown" or None.
 
-    Raises ValidationError if it is invalid in any other way.
+    A policy value that this version rejects is read as the default. Raises ValidationError for any other invalid data.
     """
     adapter: TypeAdapter[T] = _adapter(payload_type)
     return adapter.validate_python(_without_unknowns(payload_type, data))
@@ -64,6 +66,8 @@ def _without_unknowns(annotation: Any, data: object) -> object:
         return [_without_unknowns(arguments[0], item) for item in data]
     if isinstance(data, dict) and origin is dict:
         return {key: _without_unknowns(arguments[1], value) for key, value in data.items()}
+    if isinstance(data, dict) and options[0] is Policy:
+        return {key: value for key, value in data.items() if _is_valid_policy({key: value})}
     if isinstance(data, dict) and field_types(options[0]):
         types = field_types(_choose_by_kind(options, data.get("kind")))
         return {key: _without_unknowns(types[key], value) for key, value in data.items() if key in types}
@@ -73,6 +77,14 @@ def _without_unknowns(annotation: Any, data: object) -> object:
         if NoneType in alternatives(annotation):
             return None
     return data
+
+
+def _is_valid_policy(data: object) -> bool:
+    try:
+        Policy.model_validate(data)
+    except ValidationError:
+        return False
+    return True
 
 
 def _choose_by_kind(models: list[type], kind: object) -> type:

@@ -110,6 +110,11 @@ def test_policy_is_tolerant_only_in_a_result():
         JoinRequest.model_validate({"cluster": "prod", "name": "n", "peer_urls": ["http://a:1"], NEWER: 1})
 
 
+@pytest.mark.parametrize("newer", [{"replace_dead_after": "5s"}, {"start_timeout": "2w"}, {"stall_timeout": None}])
+def test_policy_value_that_only_a_newer_worker_accepts_is_read_as_the_default(newer):
+    assert read_payload(Probe, {"policy": {"min_voters": 5, **newer}}).policy == Policy(min_voters=5)
+
+
 def test_member_env_never_bootstraps_a_cluster():
     with pytest.raises(ValidationError, match=STRICT_FIELD):
         read_payload(MemberEnv, {**example(MemberEnv), STRICT_FIELD: "new"})
