@@ -80,7 +80,7 @@ def test_new_user_installs_and_replaces_dead_member(cluster, bare_debian, dist, 
     }
     steps = [
         line.replace("https://10.0.0.14:2380", new.peer_url)
-        for line in documented_commands(README)
+        for line in documented_commands(README.partition("\n## Replace a dead member\n")[2])
         if " prod " in f"{line} "
     ]
     assert [line.split()[1] for line in steps] == ["setup", "replace", "watch"]
