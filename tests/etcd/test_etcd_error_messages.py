@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 import shutil
 import time
-from contextlib import suppress
+from contextlib import closing, suppress
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -17,7 +17,7 @@ from memberflow.etcd.stubs import rpc_pb2
 from memberflow.local import loopback
 from memberflow.local.etcd_cluster import LocalMember, bootstrap, kill_all
 from support.harness.core import MIN_PEER_CONNECTION_AGE, eventually
-from support.harness.etcd_versions import latest_binary
+from support.harness.etcd_versions import MINORS, latest_binary
 
 RUNBOOK = (Path(__file__).parents[2] / "docs" / "runbook.md").read_text()
 (SECTION,) = [section for section in RUNBOOK.split("\n## ") if "| `etcdserver: Peer URLs already exists` |" in section]
@@ -208,6 +208,38 @@ def test_etcd_emits_documented_messages(deployment):
 def test_every_documented_message_has_a_reproducer():
     """kubeadm's messages are exempt, since they come from its own source."""
     assert set(re.findall(r"^\| `(.+?)` \|", SECTION, re.MULTILINE)) == {*REPRODUCERS, UNMARSHAL_PANIC}
+
+
+def damage_a_record(data):
+    [wal] = (data / "wal").glob("*.wal")
+    wal.write_bytes(wal.read_bytes().replace(b"a value", b"garbage", 1))
+
+
+DAMAGES = {
+    ("crc mismatch", "failed to read WAL"): damage_a_record,
+    ("failed to find database snapshot file",): lambda data: (data / "snap" / "db").unlink(),
+    ("failed to open database", "invalid database"): lambda data: (data / "snap" / "db").write_bytes(b"x" * 65536),
+}
+
+
+@pytest.mark.parametrize("messages", DAMAGES, ids=lambda messages: messages[0])
+@pytest.mark.parametrize("minor", MINORS)
+def test_etcd_rejects_damaged_data_with_a_documented_message(minor, messages, tmp_path):
+    member = LocalMember("etcd-1", latest_binary(minor), tmp_path, flags=("--snapshot-count=5",))
+    bootstrap([member], "damaged")
+    try:
+        with closing(etcd3.client("127.0.0.1", member.client_port, timeout=5)) as client:
+            for _ in range(20):
+                client.put("key", "a value")
+        member.stop()
+        DAMAGES[messages](tmp_path / "data" / "member")
+        member.start()
+        assert member.process.wait(30)
+    finally:
+        kill_all([member])
+    found = [message for message in messages if message in member.process.log.read_text()]
+    assert found, member.process.last_lines()
+    assert [message for message in found if f"`{message}`" not in RUNBOOK] == []
 
 
 UNMARSHAL_PANIC = "unmarshal should never fail"
