@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 import time
-from typing import TYPE_CHECKING
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any
+
+from temporalio.service import RPCError
 
 from support.harness.core import eventually
 
@@ -74,4 +77,17 @@ def perform_operator_action(testbed: Testbed, step: Step, changes: list[RunningC
         elif command == "pause lock" and "pause change" in result.operator_commands:
             try_command(command)  # only once: there may be no lock, and a paused change will not acquire one
         else:
-            eventually(lambda command=command: change.result or try_command(command), command, STEP_TIMEOUT, 0.05)
+            # Temporal 1.31 never dispatches a workflow task that was pending during the pause (see the runbook).
+            is_stuck = command == "unpause change" and _has_scheduled_workflow_task(testbed, change.workflow_id)
+            for needed in (command, "terminate change") if is_stuck else (command,):
+                eventually(lambda needed=needed: change.result or try_command(needed), needed, STEP_TIMEOUT, 0.05)
+
+
+def _has_scheduled_workflow_task(testbed: Testbed, workflow_id: str) -> bool:
+    def describe() -> dict[str, Any]:
+        with suppress(RPCError):  # Temporal is restarting
+            return testbed.harness.describe(workflow_id)
+        return {}
+
+    task = eventually(describe, "Temporal to describe the change", STEP_TIMEOUT).get("pendingWorkflowTask", {})
+    return bool(task.get("state") == "PENDING_WORKFLOW_TASK_STATE_SCHEDULED")
