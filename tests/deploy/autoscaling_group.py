@@ -9,6 +9,7 @@ import textwrap
 from contextlib import closing
 from http.client import HTTPConnection
 from pathlib import Path
+from string import Template
 from typing import Any
 from uuid import uuid4
 
@@ -38,8 +39,8 @@ class AutoscalingGroup(ContainerNetwork):
     """
     The machines, a worker and Temporal. The tests act as the cloud.
 
-    Every machine has a new name, address and certificate, and runs the start command of the cloud-init example. The
-    worker knows only the group's DNS name. The hook runs on the host.
+    Every machine has a new name and certificate, by default a new address, and runs the start command of the cloud-init
+    example. The worker knows only the group's DNS name. The hook runs on the host.
     """
 
     def __init__(self, engine: DockerClient, etcd: Path, directory: Path, size: int) -> None:
@@ -67,8 +68,8 @@ class AutoscalingGroup(ContainerNetwork):
         self.worker, _ = self._run(settings | {"hostname": "worker"}, [])
         self.wait_for_log(self.worker, "worker started")
 
-    def write_clusters_file(self, replace_dead_after: str = "15s") -> None:
-        text = CLUSTERS_FILE.replace('"10m"', f'"{replace_dead_after}"').replace("= 3", f"= {self.size}")
+    def write_clusters_file(self, replace_dead_after: str = "15s", min_voters: int = 0) -> None:
+        text = CLUSTERS_FILE.replace('"10m"', f'"{replace_dead_after}"').replace("= 3", f"= {min_voters or self.size}")
         if self.cluster_id:
             text = text.replace("]\n", f']\ncluster_id = "{self.cluster_id}"\n', 1)
         (self._config / "new.toml").write_text(text)
@@ -76,17 +77,19 @@ class AutoscalingGroup(ContainerNetwork):
 
     # ---- What the cloud does ----
 
-    def launch(self, *, is_founder: bool = False, **limits: Any) -> str:
+    def launch(self, *, is_founder: bool = False, address: str = "", **limits: Any) -> str:
         """Start a machine, and return its member's name."""
-        name, address = f"etcd-i-{uuid4().hex[:8]}", str(next(self._free_addresses))
+        name, address = f"etcd-i-{uuid4().hex[:8]}", address or str(next(self._free_addresses))
         env = dict(re.findall(r"^(\w+)=(.*)", ENV_FILE, re.MULTILINE))
         env |= {"NAME": name, "PEER_URL": f"https://{address}:2380", "CLIENT_URL": f"https://{address}:2379"}
+        if self.cluster_id:
+            env["EXEC_OPTIONS"] = f"--cluster-id={self.cluster_id}"
         if is_founder:
             env["ETCD_INITIAL_CLUSTER"] = f"{name}={env['PEER_URL']}"
         command = re.search(r"ExecStart=(.*)", UNIT.replace("\\\n", ""))[1]
         # The host's /usr hides the image's.
         command = command.replace("/usr/local/bin/memberflow", "memberflow").replace("/usr/local/bin/etcd", "/etcd")
-        settings = checkout_container_settings(self._name, *re.sub(r"\${(\w+)}", lambda m: env[m[1]], command).split())
+        settings = checkout_container_settings(self._name, *Template(command).substitute(env).split())
         settings["environment"] |= env
         tls = self._issue_certificates(name, ["server", "peer"], address, DNS_NAME)
         settings["volumes"] += [f"{self._etcd}:/etcd:ro", f"{tls}:/etc/etcd/tls:ro"]

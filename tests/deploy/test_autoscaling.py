@@ -75,12 +75,18 @@ def test_dead_leader_is_replaced_while_its_hook_is_refused(group, writer):
 
 
 def test_two_dead_machines_in_a_row_are_replaced_without_a_hook(group, writer):
-    """A group of five loses the second before the first has a successor, so both successors choose the same voter."""
-    for batch in [1, 1] if group.size == 3 else [2]:
-        for name in list(group.machines)[:batch]:
-            group.destroy(name)
-        group.wait_until_voters(*[group.launch() for _ in range(batch)])
+    """The second successor gets the dead machine's address."""
+    first, second, *others = group.machines
+    for name, address in ((first, ""), (second, group.addresses[second])):
+        group.destroy(name)
+        group.wait_until_voters(group.launch(address=address))
     check(group, writer)
+    if group.size == 5:  # it also survives two at once, whose successors both choose the same voter
+        for name in others[:2]:
+            group.destroy(name)
+        group.launch()
+        group.launch()
+        check(group, writer)
 
 
 def test_rebooting_voter_is_not_evicted_by_a_spare_machine(group, writer):
@@ -89,7 +95,7 @@ def test_rebooting_voter_is_not_evicted_by_a_spare_machine(group, writer):
     group.machines[name].stop()
     spare = group.launch()
     group.wait_for_log(group.machines[spare], "(ReplacementPending)")
-    time.sleep(MIN_DOWNTIME.total_seconds() + 5)  # a member with the spare's own address would be replaced by now
+    time.sleep(MIN_DOWNTIME.total_seconds() + 5)  # the reboot, which outlasts the wait for a lost disk
     assert group.members() == before
     group.machines[name].start()
     check(group, writer)
@@ -114,13 +120,17 @@ def test_complete_refresh_and_a_restart_of_the_worker(group, writer):
 
 def test_scale_out_and_in(group, writer):
     oldest = list(group.machines)[:2]
+    group.write_clusters_file(min_voters=group.size + 2)
     group.launch()
     group.launch()
     check(group, writer)
     hooks = [group.start_hook(name) for name in oldest]
+    eventually(lambda: all("TooFewVoters" in h.log.read_text() for h in hooks), "the hooks to be refused", TIMEOUT)
+    group.write_clusters_file()
     for name, hook in zip(oldest, hooks, strict=True):
         assert hook.wait(TIMEOUT) == 0, hook.last_lines()
         group.destroy(name)
+        group.run_hook(name)
     check(group, writer)
 
 

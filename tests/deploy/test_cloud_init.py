@@ -10,8 +10,9 @@ import shutil
 
 import pytest
 import yaml
-from provisioning import EXAMPLES, run
+from provisioning import EXAMPLES, ROOT, run
 
+from memberflow.local.etcd_cluster import LocalMember
 from memberflow.local.processes import free_port
 from support.harness.etcd_tools import skip_unavailable
 
@@ -69,44 +70,85 @@ def run_commands(url, checksum):
     return re.sub(r"https://packages\S+", url, "\n".join(CONFIG["runcmd"])).replace("0" * 64, checksum)
 
 
-@pytest.mark.timeout(3 * BOOT_TIMEOUT)
-@pytest.mark.parametrize("settings", ["flags", "config-file"])
-def test_unit_joins_restarts_and_replaces_itself_under_systemd(settings, bare_debian, dist, harness, tmp_path):
-    """`systemctl start` returns only once the member votes, and etcd is the unit's main process."""
+def prepare_machine(bare_debian, dist, harness, cluster, member, metrics):
+    """Write the user data's files for this member, without TLS, and return the script of its first boot."""
     installed = bare_debian.install("systemd-sysv", "dbus", "python3", "curl")
     assert installed.code == 0, installed
-    cluster = harness.cluster()
-    cluster.single_use = True
-    new, metrics = cluster.new_member("etcd-i-0abc"), f"127.0.0.1:{free_port()}"
-    harness.write_clusters_file()
-    variables = {"CLUSTER": cluster.name, "TEMPORAL_ADDRESS": harness.server.address}
+    variables = {"CLUSTER": cluster, "TEMPORAL_ADDRESS": harness.server.address, "EXEC_OPTIONS": ""}
     assert list(variables) == re.findall(r"^(?!ETCD_)(\w+)=", FILES[ENV_FILE], re.MULTILINE)
     variables["ETCD_LISTEN_METRICS_URLS"] = f"http://{metrics}"
     files = {
         ENV_FILE: "".join(f"{key}={value}\n" for key, value in variables.items()),
         UNIT: FILES[UNIT].replace("127.0.0.1:2381", metrics),
-        "/var/lib/cloud/data/instance-id": "i-0abc\n",
+        "/var/lib/cloud/data/instance-id": f"{member.name.removeprefix('etcd-')}\n",
     }
+    write_files(bare_debian.directory, files)
+    shutil.copy(member.binary, bare_debian.directory / "usr/local/bin/etcd")
+    [executable] = dist.glob("*.pyz")
+    runcmd = run_commands(executable.as_uri(), hashlib.sha256(executable.read_bytes()).hexdigest())
+    return f"""
+        trap 'systemctl disable --now etcd; rm -rf /var/lib/etcd; journalctl -u etcd -o cat | grep -v ^{{ >&2' EXIT
+        id etcd || useradd --system etcd
+        export SHIV_ROOT=/var/cache/memberflow
+        show() {{ systemctl show etcd --value --property=$1; }}
+        {runcmd.replace("https://$address:2380", member.peer_url).replace("https://$address:2379", member.client_url)}
+        """
+
+
+@pytest.mark.timeout(3 * BOOT_TIMEOUT)
+def test_first_machine_of_a_group_is_bootstrapped_and_pinned_to_its_cluster(
+    bare_debian, dist, harness, etcd_binary, tmp_path
+):
+    """Follows the setup in docs/autoscaling.md."""
+    page = (ROOT / "docs" / "autoscaling.md").read_text()
+    bootstrap = re.search(r"```sh\n(.*?)```", page, re.DOTALL)[1]
+    pin = re.search(r"`(EXEC_OPTIONS=.*?)`", page)[1]
+    member = LocalMember("etcd-i-0abc", etcd_binary, tmp_path)
+    script = f"""
+        {prepare_machine(bare_debian, dist, harness, "group", member, f"127.0.0.1:{free_port()}")}
+        until journalctl --boot -u etcd | grep -q NoMemberResponds; do sleep 0.5; done
+        {bootstrap}
+        memberflow status group --json >{tmp_path}/status.json
+        id=$(python3 -c 'import json; print(json.load(open("{tmp_path}/status.json"))["status"]["cluster_id"])')
+
+        echo {pin.replace("ID", "abc")} >>{ENV_FILE}
+        systemctl restart --no-block etcd
+        until [ $(show ExecMainStatus) = 2 ]; do sleep 0.2; done
+        echo {pin.replace("ID", "$id")} >>{ENV_FILE}
+        systemctl restart etcd
+        """
+    harness.more_tables = f'[clusters.group]\nendpoints = ["{member.client_url}"]\n'
+    harness.write_clusters_file()
+    try:
+        result = bare_debian.boot(script, tmp_path.parent, {"TEMPORAL_ADDRESS": harness.server.address}, timeout=300)
+    finally:
+        harness.more_tables = ""
+    assert (result.code, "but --cluster-id is abc" in result.stderr) == (0, True), result
+    members = json.loads((tmp_path / "status.json").read_text())["status"]["members"]
+    assert [entry["name"] for entry in members] == [member.name]
+
+
+@pytest.mark.timeout(3 * BOOT_TIMEOUT)
+@pytest.mark.parametrize("settings", ["flags", "config-file"])
+def test_unit_joins_restarts_and_replaces_itself_under_systemd(settings, bare_debian, dist, harness, tmp_path):
+    """`systemctl start` returns only once the member votes, and etcd is the unit's main process."""
+    cluster = harness.cluster()
+    cluster.single_use = True
+    new, metrics = cluster.new_member("etcd-i-0abc"), f"127.0.0.1:{free_port()}"
+    harness.write_clusters_file()
+    first_boot = prepare_machine(bare_debian, dist, harness, cluster.name, new, metrics)
     if settings == "config-file":
-        files[UNIT] = re.sub(r"\\\n(.*\\\n)*.*", "--config-file /etc/etcd/etcd.yaml", files[UNIT], count=1)
+        unit = (bare_debian.directory / UNIT[1:]).read_text()
+        unit = re.sub(r"\\\n(.*\\\n)*.*", "--config-file /etc/etcd/etcd.yaml", unit, count=1)
         config = {"name": new.name, "data-dir": "/var/lib/etcd", "initial-cluster-state": "new"}
         config |= dict.fromkeys(("listen-peer-urls", "initial-advertise-peer-urls"), new.peer_url)
         config |= dict.fromkeys(("listen-client-urls", "advertise-client-urls"), new.client_url)
         config["listen-metrics-urls"] = f"http://{metrics}"
-        files["/etc/etcd/etcd.yaml"] = yaml.safe_dump(config)
-    write_files(bare_debian.directory, files)
-    shutil.copy(new.binary, bare_debian.directory / "usr/local/bin/etcd")
-    [executable] = dist.glob("*.pyz")
+        write_files(bare_debian.directory, {UNIT: unit, "/etc/etcd/etcd.yaml": yaml.safe_dump(config)})
     watch = f"TEMPORAL_ADDRESS={harness.server.address} memberflow watch {cluster.name} {new.name} --json >{tmp_path}"
-    runcmd = run_commands(executable.as_uri(), hashlib.sha256(executable.read_bytes()).hexdigest())
-    runcmd = runcmd.replace("https://$address:2380", new.peer_url).replace("https://$address:2379", new.client_url)
     cluster.join(new, "--hold-before", "promote")
     script = f"""
-        trap 'systemctl disable --now etcd; rm -rf /var/lib/etcd; journalctl -u etcd -o cat | grep -v ^{{ >&2' EXIT
-        id etcd || useradd --system etcd
-        export SHIV_ROOT=/var/cache/memberflow
-        {runcmd}
-        show() {{ systemctl show etcd --value --property=$1; }}
+        {first_boot}
         until curl -fs http://{metrics}/livez && [ $(show SubState) != start ]; do sleep 0.2; done
         [ $(show SubState) = start-post ]
         kill -9 $(show MainPID)

@@ -8,6 +8,8 @@ write_files:
     content: |
       CLUSTER=prod
       TEMPORAL_ADDRESS=temporal.example:7233
+      # Once the cluster exists, set this to --cluster-id=ID. A machine then refuses to start with another cluster's data.
+      EXEC_OPTIONS=
 
       # Serves /livez, /readyz and /metrics without TLS. Open this port only to health checks and monitoring.
       ETCD_LISTEN_METRICS_URLS=http://0.0.0.0:2381
@@ -38,7 +40,7 @@ write_files:
       # The memberflow executable unpacks itself on its first run.
       Environment=SHIV_ROOT=%C/memberflow
       CacheDirectory=memberflow
-      ExecStart=/usr/local/bin/memberflow exec ${CLUSTER} -- /usr/local/bin/etcd \
+      ExecStart=/usr/local/bin/memberflow exec ${CLUSTER} $EXEC_OPTIONS -- /usr/local/bin/etcd \
         --name ${NAME} --data-dir /var/lib/etcd \
         --listen-peer-urls ${PEER_URL} --initial-advertise-peer-urls ${PEER_URL} \
         --listen-client-urls ${CLIENT_URL} --advertise-client-urls ${CLIENT_URL}
