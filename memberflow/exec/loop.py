@@ -23,6 +23,7 @@ from memberflow.client.start import make_request, start
 from memberflow.exec import launch
 from memberflow.exec.etcd_command import EtcdCommand, setting_of
 from memberflow.exec.rules import Action, Observation, OpenChange, Replace, decide, update_sightings
+from memberflow.exec.wal import read_identity
 from memberflow.membership.model.member_env import build_member_env, required_flags
 from memberflow.membership.model.names import check_name, check_peer_url
 from memberflow.membership.model.status import ClusterStatus, State
@@ -48,6 +49,8 @@ _MIN_INTERVAL, _MAX_INTERVAL = 0.5, 10.0
 _MIN_RETRY_DELAY, _MAX_RETRY_DELAY = 2.0, 300.0
 # The message of such a wait changes only when it is about something else.
 _STABLE_MESSAGES = (Code.QUEUED, Code.REPLACEMENT_PENDING)
+# Marks the requests that `exec` may withdraw, also after a restart. The hostname before it may have changed.
+_REQUESTER_SUFFIX = " (exec)"
 
 
 class Boot:
@@ -74,8 +77,8 @@ class Boot:
         self._request_to_repeat: NewMemberRequest | None = None
         #: Whether a cancellation of the followed change is no reason to stop submitting.
         self._expects_cancellation = False
-        #: Whether the followed change replaces a member on the assumption that this machine has no data.
-        self._presumes_lost_disk = False
+        #: Whether the followed change rests on the assumption that this machine has no data.
+        self._presumes_no_data = False
         #: Why no change may be submitted, and the monotonic time until which that holds.
         self._hold: tuple[Reason, float] | None = None
         self._retry_delay = _MIN_RETRY_DELAY
@@ -148,7 +151,7 @@ class Boot:
             if is_news:
                 launch.log(f"following the open request to {self._describe(self._request)}")
         request = self._request
-        self._presumes_lost_disk = isinstance(request, ReplaceRequest) and request.only_if_down
+        self._presumes_no_data = request.requires_down or self._is_own(request)
         return OpenChange(
             request.peer_urls,
             member_id=status.view.member_id if status.view and status.has_added else "",
@@ -156,7 +159,7 @@ class Boot:
             is_stopping=bool(status.member_env_invalid_reason),
             wait=Reason(status.waiting_for, code=status.wait_code) if status.waiting_for else None,
             claimed_by=status.view.claimed_by if status.view else "",
-            is_own=request.requested_by == self._join.requested_by,
+            is_own=self._is_own(request),
         )
 
     async def _hold_after_change(self, client: Client, handle: Handle) -> None:
@@ -233,9 +236,11 @@ class Boot:
 
     async def _restart_with_late_data(self) -> None:
         """Start with data that has appeared, as after a late mount or a restore. Return if it disappears again."""
-        if self._followed and self._presumes_lost_disk:
+        data, change = read_identity(self._etcd.wal_dir), self._observed.change
+        is_learners_data = data and change and data.member_id == change.member_id
+        if self._followed and self._presumes_no_data and not is_learners_data:
             self._expects_cancellation = True
-            launch.log("cancelling the replacement, because this machine's data has appeared")
+            launch.log("cancelling the request to add this machine, because this machine's data has appeared")
             try:
                 await asyncio.wait_for(self._followed.cancel(reason="the member's data has appeared"), _CANCEL_TIMEOUT)
             except (TimeoutError, RPCError):
@@ -289,7 +294,7 @@ class Boot:
         self._observed = replace(self._observed, is_joining=True)  # even if the response is lost
         self._followed, _ = await start(self._client, self._settings, request)
         self._expects_cancellation, self._waiting_since = False, time.monotonic()
-        self._presumes_lost_disk = isinstance(action, Replace)
+        self._presumes_no_data = self._is_own(request)
         launch.log(f"requested to {self._describe(request)}")
         if action is Action.JOIN and isinstance(status := self._observed.status, ClusterStatus):
             for voter in status.voters_in(State.DOWN):
@@ -299,7 +304,7 @@ class Boot:
         assert self._client
         assert self._change
         assert self._request
-        cause = "the old member may be running" if isinstance(self._request, ReplaceRequest) else "a voter is down"
+        cause = "the old member no longer counts as dead" if self._request.leaving else "a voter is down"
         if action is Action.RETRY:
             cause = "the learner has lost its log"
         launch.log(f"cancelling the request to {self._describe(self._request)}, because {cause}")
@@ -314,6 +319,9 @@ class Boot:
         except (CommandError, RPCError):
             self._expects_cancellation = False
             raise
+
+    def _is_own(self, request: NewMemberRequest) -> bool:
+        return request.requested_by.endswith(_REQUESTER_SUFFIX) and set(request.peer_urls) == set(self._join.peer_urls)
 
     def _describe(self, request: NewMemberRequest) -> str:
         if not isinstance(request, ReplaceRequest):
@@ -340,8 +348,7 @@ def _build_join_request(cluster: str, etcd: EtcdCommand) -> JoinRequest:
                 check(value)
         except ValueError as error:
             raise CommandError(USAGE, f"{etcd.describe(setting)}: {error}") from None
-    # The requester tells `exec` which changes it may withdraw, also after its own restart.
-    requester = f"{caller_identity()} (exec)"
+    requester = caller_identity() + _REQUESTER_SUFFIX
     return make_request(JoinRequest, cluster=cluster, name=etcd.name, peer_urls=etcd.peer_urls, requested_by=requester)
 
 

@@ -26,6 +26,8 @@ from memberflow.messages.outcomes import Outcome
 
 # The leader can still report a member as up just after it died. After this many seconds, the report is believed.
 _UP_VIA_LEADER_PROOF = 5.0
+# After a longer pause between two observations, as in a frozen container, a member's downtime starts again.
+_MAX_OBSERVATION_GAP = 90.0
 # etcd preallocates its current WAL segment and the next one (SegmentSizeBytes in server/storage/wal/wal.go).
 _WAL_BYTES = 2 * 64_000_000
 
@@ -81,7 +83,8 @@ class Downtime:
 
     #: The monotonic time of the first one, in seconds.
     since: float
-    #: The member's match index at the leader in the latest one.
+    #: The monotonic time of the latest one, and the member's match index at the leader then.
+    until: float = 0.0
     match: int = 0
 
 
@@ -168,9 +171,10 @@ def _update_downtimes(status: ClusterStatus, previous: Mapping[str, Downtime], n
     for member in (*status.voters, *status.learners):
         if status.state(member) is State.DOWN:
             match = status.progress[member.id].match if member.id in status.progress else 0
+            earlier = previous.get(member.id, Downtime(now, now, match))
             # A member whose log has grown was running between two observations.
-            earlier = previous.get(member.id)
-            downtimes[member.id] = Downtime(earlier.since if earlier and match <= earlier.match else now, match)
+            is_unbroken = match <= earlier.match and now - earlier.until <= _MAX_OBSERVATION_GAP
+            downtimes[member.id] = Downtime(earlier.since if is_unbroken else now, now, match)
     return downtimes
 
 
@@ -276,10 +280,12 @@ def _decide_as_member(observed: Observation, status: ClusterStatus) -> Action | 
         if change and is_ours:
             return _start_if_claimed(observed, change, member)
         return _decide_as_new_machine(observed, status)
-    if change and change.presumed_down == member.id and observed.sightings.has_responded and status.is_running(member):
-        return Action.WITHDRAW
     if wait := _wait_if_clone(observed, status, member):
-        return wait
+        if not change or change.presumed_down != member.id:
+            return wait
+        is_back = observed.sightings.has_responded and status.is_running(member)
+        is_no_longer_allowed = change.is_own and wait.code == Code.IDENTITY_UNCLEAR
+        return Action.WITHDRAW if is_back or is_no_longer_allowed else wait
     if is_ours and member.is_learner:
         return Action.RETRY
     return _follow(change) if change else Replace(member.id)

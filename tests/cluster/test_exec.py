@@ -198,6 +198,52 @@ def test_a_queued_replacement_names_its_blocker_and_is_refused_once_its_old_memb
     assert list(cluster.roles().values()) == ["voter"] * 3
 
 
+def test_a_queued_replacement_is_refused_if_its_old_member_has_run_in_the_meantime(harness):
+    """The `exec` that would have withdrawn the request is gone, and the voter is rebooting for a second time."""
+    cluster = harness.cluster(fresh=True)
+    cluster.single_use = True
+    voter, blocker, new = follower(cluster), cluster.new_member(), cluster.new_member()
+    voter_id = cluster.id_of(voter)
+    cluster.join(blocker).member_env()
+    voter.kill()
+    eventually(lambda: cluster.progress()[voter_id].state == "StateProbe", "the leader to notice")
+    replacement = cluster.replace(voter_id, new, "--only-if-down")
+    harness.wait_for_code(cluster.workflow_id(new, "replace"), "Queued")
+    match = cluster.progress()[voter_id].match
+    voter.start()
+    eventually(lambda: cluster.progress()[voter_id].match > match, "the voter to catch up")
+    voter.kill()
+    eventually(lambda: cluster.progress()[voter_id].state == "StateProbe", "the leader to notice")
+    assert harness.run("cancel", cluster.name, blocker.name).code == 0
+    outcome = replacement.wait().json
+    assert (outcome["failure"], "has been running" in outcome["reason"]) == ("MemberNotDown", True), outcome
+    assert cluster.roles()[voter_id] == "voter"
+
+
+def test_data_that_appears_cancels_the_machines_own_join(harness):
+    """The successor gets the dead voter's volume late. Its join would add a learner that never starts."""
+    cluster = harness.cluster(fresh=True)
+    cluster.single_use = True
+    dead, new = dead_follower(cluster), cluster.new_member()
+    process = boot(cluster, new)
+    logs(process, "(VoterDown)")
+    shutil.rmtree(new.directory / "data/member")
+    (dead.directory / "data/member").rename(new.directory / "data/member")
+    logs(process, "because this machine's data has appeared")
+    assert harness.run("watch", cluster.name, new.name, "--json").json["outcome"] == "cancelled"
+
+
+def test_a_machine_with_a_new_hostname_still_withdraws_its_own_join(harness):
+    cluster = harness.cluster(fresh=True)
+    cluster.single_use = True
+    cluster.policy["replace_dead_after"] = "10m"
+    dead_follower(cluster)
+    new = cluster.new_member()
+    cluster.join(new, "--requested-by", "etcd@former-hostname (exec)")
+    harness.wait_for_code(cluster.workflow_id(new), "VoterDown")
+    logs(boot(cluster, new), "because a voter is down")
+
+
 def leftovers(member):
     return list((member.directory / "data").glob("member.leftover-*"))
 
@@ -206,6 +252,21 @@ def strand_learner(cluster, member):
     """Let the member receive data as a learner that the worker cannot reach, and take its machine away."""
     logs(boot(cluster, member, "--advertise-client-urls=http://127.0.0.1:1"), "ready to serve client requests")
     member.kill()
+
+
+def test_a_learners_late_mount_does_not_cancel_its_join(harness):
+    cluster = harness.cluster(fresh=True)
+    new = cluster.new_member()
+    strand_learner(cluster, new)
+    data, volume = new.directory / "data", new.directory / "volume"
+    data.rename(volume)
+    process = boot(cluster, new)
+    logs(process, "waiting: ")
+    shutil.rmtree(data)
+    volume.rename(data)
+    logs(process, "data has appeared; starting etcd")
+    assert "cancelling" not in process.log.read_text()
+    assert harness.run("watch", cluster.name, new.name, "--json", timeout=120).json["outcome"] == "promoted"
 
 
 def test_a_rolled_back_learner_joins_again_but_a_removed_voter_does_not(harness):
@@ -248,12 +309,32 @@ def test_a_cancellation_is_final_for_a_learner_whose_etcd_never_created_any_data
     votes(cluster, new)
 
 
-def run_hook(harness, cluster, name: str) -> None:
+def start_hook(harness, cluster, name: str) -> ChildProcess:
     hook = Path(__file__).parents[2] / "deploy" / "provisioning" / "autoscaling" / "termination-hook.sh"
     env = {**harness.env, "PATH": f"{Path(sys.executable).parent}:{harness.env['PATH']}"}
     process = ChildProcess([str(hook), cluster.name, name], harness.directory / f"hook-{cluster.name}.log", env)
     cluster.cleanups.append(process.kill)
+    return process
+
+
+def run_hook(harness, cluster, name: str) -> None:
+    process = start_hook(harness, cluster, name)
     assert process.wait(60) == 0, process.last_lines()
+
+
+def test_the_termination_hook_does_not_mistake_a_replaced_member_for_a_removed_one(harness):
+    """The machine replaces its own member while the hook's removal of that member is queued."""
+    cluster = harness.cluster(5, fresh=True)
+    cluster.single_use = True
+    blocker, member = cluster.new_member(), follower(cluster)
+    cluster.join(blocker).member_env()
+    lose_disk(member)
+    logs(boot(cluster, member), "(Queued)")
+    hook = start_hook(harness, cluster, member.name)
+    logs(hook, "queued behind")
+    assert harness.run("cancel", cluster.name, blocker.name).code == 0
+    assert hook.wait(120) == 0, hook.last_lines()
+    assert ("as learner" in member.process.log.read_text(), list(cluster.roles().values())) == (True, ["voter"] * 4)
 
 
 def test_the_termination_hook_cancels_the_machines_join_and_removes_a_namesake(harness):

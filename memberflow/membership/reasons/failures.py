@@ -71,7 +71,7 @@ class Failure(StrEnum):
     DATABASE_FULL = "DatabaseFull"
     #: The old member is unresponsive and blocks the add, but nothing shows whether it is down.
     MEMBER_STATE_UNKNOWN = "MemberStateUnknown"
-    #: The request has `only_if_down`, but the old member is running or may be.
+    #: The request has `only_if_down`, but the old member may be running, or its log has grown since the request.
     MEMBER_NOT_DOWN = "MemberNotDown"
     #: The request has `only_if_down`, and another change or client removed the old member first.
     OLD_MEMBER_GONE = "OldMemberGone"

@@ -27,7 +27,7 @@ from tools.model_check.worlds import LEADER, LEARNER, VERSIONS, ZOMBIE, Conditio
 
 NEW_MEMBER = 8
 DEFAULT_POLICY, LOOSE_POLICY = Policy(), Policy(min_voters=1)
-AUTOSCALING_POLICY = Policy(replace_dead_after="10m")
+AUTOSCALING_POLICY = Policy(replace_dead_after="1m")
 _CONTEXT = StepContext("c", f"{CLUSTER_ID:x}", name_of(NEW_MEMBER), DEFAULT_POLICY, (peer_url(NEW_MEMBER),))
 _NEW_MEMBER = {"cluster": "c", "name": name_of(NEW_MEMBER), "peer_urls": (peer_url(NEW_MEMBER),)}
 # Beyond this many faults, the hints are not followed, and a world with a learner is asked only about that learner.
@@ -176,7 +176,7 @@ class _Checker:
         machines += [(*pair, AUTOSCALING_POLICY) for m in faulty for pair in ((m, NEW_MEMBER), (NEW_MEMBER, m))]
         for name, url, policy in machines:
             observed = boot.Observation("c", name_of(name), (peer_url(url),), Disk(), status, policy)
-            observed = replace(observed, sightings=boot.update_sightings(observed), now=1e6)
+            observed = replace(observed, sightings=boot.update_sightings(observed), now=60)
             self.report.counts["decisions"] += 1
             action = boot.decide(replace(observed, sightings=boot.update_sightings(observed)))
             decision = f"exec as {name_of(name)} at {peer_url(url)} chooses {action}"
