@@ -57,7 +57,7 @@ test-python: $(UV)
 test-replay: $(UV)
 	$(RUN) pytest tests/temporal/test_workflows.py tests/temporal/test_payload_compatibility.py -k replays
 
-# Test the examples, packages, documentation and image. This takes about half an hour, and longer on the first run,
+# Test the examples, packages, documentation and image. This takes about 20 minutes, and longer on the first run,
 # which builds kubeadm and the production Temporal server. Releases depend on all of these tests, so a missing tool
 # fails the test instead of skipping it, as in CI.
 test-deploy: $(UV)
