@@ -12,7 +12,7 @@ from temporalio.exceptions import ApplicationError
 from temporalio.service import RPCError, RPCStatusCode
 
 from memberflow.client.runs import find_run, holds_lock
-from memberflow.messages.ids import lock_id
+from memberflow.payloads.ids import lock_id
 
 T = TypeVar("T")
 

@@ -7,8 +7,8 @@ from datetime import timedelta
 from temporalio import workflow
 from temporalio.common import Priority, RetryPolicy
 
-from memberflow.messages.lock import MUTATION_DEADLINE
-from memberflow.messages.queues import MUTATION_PRIORITY
+from memberflow.payloads.lock import MUTATION_DEADLINE
+from memberflow.payloads.queues import MUTATION_PRIORITY
 
 _FOREVER = timedelta(days=3650)
 _RETRY_FOREVER = RetryPolicy(

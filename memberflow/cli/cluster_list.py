@@ -19,8 +19,8 @@ from memberflow.cli.terminal import (
 from memberflow.client.changes import list_open_changes
 from memberflow.client.errors import summarize_rpc_error
 from memberflow.membership.reasons.codes import Code
-from memberflow.messages.ids import parse_change_id
-from memberflow.messages.inspection import ClusterList, Reachability
+from memberflow.payloads.ids import parse_change_id
+from memberflow.payloads.inspection import ClusterList, Reachability
 
 _COLUMNS = ("CLUSTER", "HEALTHY VOTERS", "FAILURE TOLERANCE", "VERSION", "OPEN CHANGE")
 

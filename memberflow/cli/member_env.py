@@ -14,9 +14,9 @@ from memberflow.client.errors import FAILED, UNAVAILABLE, USAGE, CommandError
 from memberflow.client.new_member import check_member_env, member_env_source
 from memberflow.local.files import write_atomically
 from memberflow.membership.model.member_env import MemberEnv
-from memberflow.messages.ids import parse_change_id
-from memberflow.messages.outcomes import Outcome
-from memberflow.messages.views import ChangeView
+from memberflow.payloads.ids import parse_change_id
+from memberflow.payloads.outcomes import Outcome
+from memberflow.payloads.views import ChangeView
 from memberflow.settings import read_settings
 
 

@@ -147,7 +147,7 @@ async def _evaluate(
 def _wait_for_change(cluster: str, workflow_id: str) -> Wait:
     from memberflow.membership.model.verdicts import Wait
     from memberflow.membership.reasons.codes import Code
-    from memberflow.messages.ids import describe_change
+    from memberflow.payloads.ids import describe_change
 
     hint = f"wait for it to finish: `memberflow watch {cluster}`"
     return Wait(f"{describe_change(workflow_id)} is in progress", hint, code=Code.AWAITING_OTHER_CHANGE)

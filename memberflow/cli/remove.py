@@ -45,7 +45,7 @@ def remove(
     from memberflow.cli.dry_run import dry_run_change
     from memberflow.cli.run_change import run_change
     from memberflow.client.start import make_request
-    from memberflow.messages.requests import RemoveRequest
+    from memberflow.payloads.requests import RemoveRequest
 
     request = make_request(
         RemoveRequest,

@@ -31,10 +31,10 @@ from memberflow.client.new_member import check_existing_voter
 from memberflow.client.outcomes import exit_code
 from memberflow.client.runs import Handle
 from memberflow.client.start import start
-from memberflow.messages.apply import ApplyRequest
-from memberflow.messages.ids import describe_change, parse_change_id
-from memberflow.messages.outcomes import SUCCESSES, Outcome
-from memberflow.messages.requests import ChangeRequest, ReplaceRequest
+from memberflow.payloads.apply import ApplyRequest
+from memberflow.payloads.ids import describe_change, parse_change_id
+from memberflow.payloads.outcomes import SUCCESSES, Outcome
+from memberflow.payloads.requests import ChangeRequest, ReplaceRequest
 from memberflow.settings import Settings
 
 #: Called after every poll. It may return a detail line for the step that adds the learner.

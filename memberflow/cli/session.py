@@ -93,7 +93,7 @@ async def connect_to_temporal() -> tuple[Client, Settings]:
 async def _report_resumed_changes(client: Client) -> None:
     """Name the changes that were open when the dev server stopped. They resume now, whatever this command does."""
     from memberflow.client.changes import list_open_changes
-    from memberflow.messages.ids import describe_change, parse_change_id
+    from memberflow.payloads.ids import describe_change, parse_change_id
 
     for run in await list_open_changes(client):
         cluster, _, member = parse_change_id(run.workflow_id)

@@ -25,15 +25,15 @@ from memberflow.exec.etcd_command import EtcdCommand, setting_of
 from memberflow.exec.rules import Action, Observation, OpenChange, Replace, decide, update_sightings
 from memberflow.exec.wal import read_identity
 from memberflow.membership.model.member_env import build_member_env, required_flags
-from memberflow.membership.model.names import check_name, check_peer_url
 from memberflow.membership.model.status import ClusterStatus, State
 from memberflow.membership.model.verdicts import Wait
+from memberflow.membership.names import check_name, check_peer_url
 from memberflow.membership.reasons.codes import Code
 from memberflow.membership.reasons.failures import Failure
 from memberflow.membership.reasons.reason import Reason
-from memberflow.messages.ids import parse_change_id
-from memberflow.messages.outcomes import SUCCESSES
-from memberflow.messages.requests import JoinRequest, NewMemberRequest, ReplaceRequest
+from memberflow.payloads.ids import parse_change_id
+from memberflow.payloads.outcomes import SUCCESSES
+from memberflow.payloads.requests import JoinRequest, NewMemberRequest, ReplaceRequest
 from memberflow.settings import is_temporal_configured, quiet_runtime, read_settings
 
 T = TypeVar("T")

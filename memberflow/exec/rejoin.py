@@ -34,7 +34,7 @@ async def _was_rolled_back(data: Identity, workflow_id: str, run_id: str) -> boo
     from memberflow.client.outcomes import read_final_outcome
     from memberflow.client.runs import find_run, read_change_request
     from memberflow.exec.rules import is_rolled_back_learner
-    from memberflow.messages.ids import change_id, parse_change_id
+    from memberflow.payloads.ids import change_id, parse_change_id
     from memberflow.settings import quiet_runtime, read_settings
 
     cluster, _, name = parse_change_id(workflow_id)

@@ -13,16 +13,16 @@ from enum import Enum, auto
 from memberflow.exec.disk import Disk, FreeSpace, Identity
 from memberflow.membership.config.duration import format_duration
 from memberflow.membership.config.policy import MIN_DOWNTIME, Policy
-from memberflow.membership.model.names import is_same_host, is_same_url
+from memberflow.membership.diagnosis.wording import replace_command
 from memberflow.membership.model.status import ClusterStatus, Member, State, foreign_learners, has_never_started
 from memberflow.membership.model.verdicts import Wait
+from memberflow.membership.names import is_same_host, is_same_url
 from memberflow.membership.reasons.codes import Code
 from memberflow.membership.reasons.failures import TIMEOUTS, Failure
 from memberflow.membership.reasons.reason import Reason
-from memberflow.membership.reasons.wording import replace_command
 from memberflow.membership.rules.cluster import is_stable
 from memberflow.membership.steps import ROLLBACK
-from memberflow.messages.outcomes import Outcome
+from memberflow.payloads.outcomes import Outcome
 
 # The leader can still report a member as up just after it died. After this many seconds, the report is believed.
 _UP_VIA_LEADER_PROOF = 5.0

@@ -38,7 +38,7 @@ class LossyProxies:
         routes = [f"{port}:{upstream}" for port, upstream in zip(ports, upstreams, strict=True)]
         with self._log.open("wb") as out:
             self._process = start_python(
-                "-m", "memberflow.etcd.relay", method, *routes, stdin=subprocess.PIPE, stdout=out
+                "-m", "memberflow.local.relay", method, *routes, stdin=subprocess.PIPE, stdout=out
             )
 
     def requests(self) -> list[str]:

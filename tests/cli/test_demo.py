@@ -175,7 +175,7 @@ def test_interrupted_demo_leaves_no_processes(demo, step):
     """It exits promptly with code 130, at whatever step it is interrupted."""
     instance = demo("--json")
     instance.wait_for_output(re.escape(step))
-    eventually(lambda: all(instance.count_processes("memberflow.etcd.relay", "--data-dir")), "its first processes")
+    eventually(lambda: all(instance.count_processes("memberflow.local.relay", "--data-dir")), "its first processes")
     result = instance.signal_and_wait(signal.SIGINT)
     assert (result.code, result.json["code"]) == (130, 130), result
     assert instance.processes() == {}
@@ -196,7 +196,8 @@ def test_terminated_demo_leaves_no_processes(demo, signum):
     instance = demo()
     instance.wait_for_output(TEMPORAL_STARTING)
     eventually(
-        lambda: all(instance.count_processes("memberflow.etcd.relay", "--data-dir", "start-dev")), "its first processes"
+        lambda: all(instance.count_processes("memberflow.local.relay", "--data-dir", "start-dev")),
+        "its first processes",
     )
     assert instance.signal_and_wait(signum).code != 0
     assert instance.processes() == {}
@@ -235,7 +236,7 @@ def test_keep_leaves_demo_running_until_interrupted(demo):
     status = Command(env, "status", "demo", "--json").wait()
     assert status.code == 0, status
     assert len(status.json["status"]["statuses"]) == 4
-    assert instance.count_processes("--data-dir", "memberflow.etcd.relay", "from worker import", "start-dev") == [
+    assert instance.count_processes("--data-dir", "memberflow.local.relay", "from worker import", "start-dev") == [
         4,
         1,
         1,

@@ -18,7 +18,7 @@ from memberflow.cli.run_change import follow_on_terminal
 from memberflow.client import follow
 from memberflow.client.errors import FAILED, UNAVAILABLE, USAGE, CommandError, to_command_error
 from memberflow.local.processes import free_port
-from memberflow.messages.ids import apply_id
+from memberflow.payloads.ids import apply_id
 from memberflow.settings import quiet_runtime
 from support.harness.core import eventually
 from support.harness.dev_server import DevServer

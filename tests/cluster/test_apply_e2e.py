@@ -9,8 +9,8 @@ import pytest
 from temporalio.service import RPCError
 
 from memberflow.etcd.stubs import rpc_pb2
-from memberflow.messages.ids import apply_id, change_id
-from memberflow.messages.queues import TASK_QUEUE
+from memberflow.payloads.ids import apply_id, change_id
+from memberflow.payloads.queues import TASK_QUEUE
 from support.checks.write_load import WriteLoad
 from support.harness.core import LOOSE, Cluster, Harness, eventually
 from support.harness.running_apply import Apply

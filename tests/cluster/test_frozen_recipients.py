@@ -20,7 +20,7 @@ import pytest
 
 from memberflow.etcd.stubs import rpc_pb2
 from memberflow.local.etcd_cluster import LocalMember
-from memberflow.messages.ids import change_id
+from memberflow.payloads.ids import change_id
 from support.checks.postconditions import Baseline
 from support.harness.core import LOOSE, Cluster, Command, CommandResult, Harness, eventually, follower, once
 from support.harness.relay import Fault

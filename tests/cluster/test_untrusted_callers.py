@@ -16,8 +16,8 @@ from temporalio.exceptions import ApplicationError
 from temporalio.worker import UnsandboxedWorkflowRunner, Worker
 
 from memberflow.etcd.stubs import rpc_pb2
-from memberflow.messages.ids import change_id
-from memberflow.messages.queues import TASK_QUEUE
+from memberflow.payloads.ids import change_id
+from memberflow.payloads.queues import TASK_QUEUE
 from support.harness.core import Cluster, Harness, eventually, follower
 
 

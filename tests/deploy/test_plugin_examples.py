@@ -12,7 +12,7 @@ import pytest
 from provisioning import ROOT, run
 
 from memberflow.local.processes import free_port
-from memberflow.messages.ids import change_id
+from memberflow.payloads.ids import change_id
 from support.harness.core import eventually
 from support.harness.worker_process import WorkerProcess
 

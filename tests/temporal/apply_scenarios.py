@@ -8,9 +8,9 @@ import pytest
 from temporalio.client import WorkflowFailureError, WorkflowHandle
 from temporalio.exceptions import ApplicationError
 
-from memberflow.messages.apply import ApplyRequest, DesiredMember
-from memberflow.messages.ids import apply_id
-from memberflow.messages.outcomes import Outcome
+from memberflow.payloads.apply import ApplyRequest, DesiredMember
+from memberflow.payloads.ids import apply_id
+from memberflow.payloads.outcomes import Outcome
 from support.fake_etcd.cluster import FakeMember
 from support.fake_etcd.scenarios import Scenario, until, url
 

@@ -11,7 +11,7 @@ from memberflow.cli.progress import describe_progress
 from memberflow.client.change_status import read_change_status
 from memberflow.client.control import cancel_pending_error
 from memberflow.client.errors import UNAVAILABLE
-from memberflow.messages.ids import change_id
+from memberflow.payloads.ids import change_id
 from support.fake_etcd.scenarios import until
 
 

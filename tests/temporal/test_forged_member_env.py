@@ -17,9 +17,9 @@ from memberflow.client.errors import CommandError
 from memberflow.client.runs import read_change_request
 from memberflow.client.start import request_differences, start
 from memberflow.local.processes import clean_environment
-from memberflow.messages.ids import apply_id, change_id, parse_change_id
-from memberflow.messages.requests import JoinRequest
-from memberflow.messages.views import ChangeView
+from memberflow.payloads.ids import apply_id, change_id, parse_change_id
+from memberflow.payloads.requests import JoinRequest
+from memberflow.payloads.views import ChangeView
 from memberflow.settings import read_settings
 from support.fake_etcd.scenarios import until, url
 from support.harness.command import Command

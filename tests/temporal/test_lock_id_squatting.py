@@ -11,7 +11,7 @@ import pytest
 from memberflow.client.changes import read_lock
 from memberflow.client.errors import CommandError
 from memberflow.client.start import verify_lock_identity
-from memberflow.messages.ids import lock_id
+from memberflow.payloads.ids import lock_id
 from memberflow.settings import read_settings
 
 

@@ -8,7 +8,7 @@ from threading import Event
 from temporalio import activity
 from temporalio.api.enums.v1 import PendingActivityState
 
-from memberflow.messages.requests import RemoveRequest, ReplaceRequest
+from memberflow.payloads.requests import RemoveRequest, ReplaceRequest
 from support.fake_etcd.scenarios import (
     LOOSE,
     after_status_check,

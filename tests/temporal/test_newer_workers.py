@@ -13,8 +13,8 @@ from temporalio.worker import UnsandboxedWorkflowRunner, Worker
 from memberflow.cli.dry_run import check_first_change, fetch_apply_plan
 from memberflow.client.change_status import read_change_status
 from memberflow.client.inspect import probe
-from memberflow.messages.apply import ApplyRequest
-from memberflow.messages.ids import change_id
+from memberflow.payloads.apply import ApplyRequest
+from memberflow.payloads.ids import change_id
 from memberflow.settings import read_settings
 
 

@@ -9,7 +9,7 @@ from temporalio import activity
 
 from memberflow.membership.reasons.codes import Code
 from memberflow.membership.reasons.etcd_errors import AUTH_ERRORS, EtcdError, Kind
-from memberflow.messages.requests import RemoveRequest
+from memberflow.payloads.requests import RemoveRequest
 from support.fake_etcd.faulty import FakeFault
 from support.fake_etcd.scenarios import (
     LOOSE,

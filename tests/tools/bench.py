@@ -31,8 +31,8 @@ from memberflow.etcd.connection import etcd3
 from memberflow.etcd.stubs import rpc_pb2
 from memberflow.local.etcd_cluster import LocalMember
 from memberflow.local.programs import ETCD, find_program
-from memberflow.messages.queues import TASK_QUEUE
-from memberflow.messages.requests import JoinRequest
+from memberflow.payloads.queues import TASK_QUEUE
+from memberflow.payloads.requests import JoinRequest
 from memberflow.settings import Settings, quiet_runtime
 from support.fake_etcd.scenarios import wait_for_member_env
 from support.harness.core import Cluster, Harness

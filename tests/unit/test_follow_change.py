@@ -12,7 +12,7 @@ from memberflow.client.follow import describe_interruption, describe_outage, pol
 from memberflow.client.outcomes import parse_outcome
 from memberflow.client.runs import Run
 from memberflow.client.start import make_request, request_differences
-from memberflow.messages.requests import JoinRequest, RemoveRequest, ReplaceRequest
+from memberflow.payloads.requests import JoinRequest, RemoveRequest, ReplaceRequest
 
 JOIN = {"cluster": "prod", "name": "n", "peer_urls": ["http://a:2380", "http://b:2380"], "requested_by": "alice"}
 

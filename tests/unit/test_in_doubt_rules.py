@@ -11,7 +11,7 @@ from temporalio.testing import ActivityEnvironment
 from activities.in_doubt import InDoubtActivities
 from memberflow.membership.in_doubt import DRAIN_PERIOD, is_responsive, possible_recipients
 from memberflow.membership.reasons.etcd_errors import Kind
-from memberflow.messages.activity_io import InDoubtInput
+from memberflow.payloads.activity_io import InDoubtInput
 from support.checks.etcd_errors import raises_etcd_error
 from support.fake_etcd.cluster import CLUSTER_ID, FakeCluster
 from support.fake_etcd.etcd import FakeEtcd

@@ -23,9 +23,9 @@ from memberflow.clusters import ClusterTable
 from memberflow.membership.config.policy import Policy
 from memberflow.membership.model.member_env import MemberEnv
 from memberflow.membership.model.status import SyncProgress
-from memberflow.messages.compatibility import alternatives, choices, field_types, read_payload
-from memberflow.messages.inspection import Probe
-from memberflow.messages.requests import JoinRequest
+from memberflow.payloads.compatibility import alternatives, choices, field_types, read_payload
+from memberflow.payloads.inspection import Probe
+from memberflow.payloads.requests import JoinRequest
 from worker import WORKFLOWS
 
 NEWER = "from-a-newer-version"

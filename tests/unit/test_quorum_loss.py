@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 from status_builders import voter
 
+from memberflow.membership.diagnosis.quorum_loss import quorum_loss_error
 from memberflow.membership.model.status import Member
-from memberflow.membership.reasons.quorum_loss import quorum_loss_error
 
 UNSTARTED_VOTER = Member("b", "", ("http://10.0.0.9:2380",), (), is_learner=False)
 REFUSED = "http://10.0.0.2:2379: connection refused"

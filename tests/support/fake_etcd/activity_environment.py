@@ -6,8 +6,8 @@ from dataclasses import replace
 
 from temporalio.testing import ActivityEnvironment
 
-from memberflow.messages.ids import WORKFLOW_TYPES, change_id
-from memberflow.messages.requests import Operation
+from memberflow.payloads.ids import WORKFLOW_TYPES, change_id
+from memberflow.payloads.requests import Operation
 
 RUN_ID = "a-run"
 

@@ -14,7 +14,7 @@ from temporalio.client import Client
 from temporalio.runtime import Runtime
 from temporalio.service import RPCError
 
-from memberflow.client.payloads import DATA_CONVERTER
+from memberflow.client.converter import DATA_CONVERTER
 from memberflow.local.processes import ChildProcess, free_port
 from memberflow.local.programs import TEMPORAL, find_program
 from memberflow.local.temporal_server import database_args, server_command, server_environment

@@ -11,9 +11,9 @@ from typing import Any, Literal
 
 import grpc
 
-from memberflow.etcd import relay
-from memberflow.etcd.relay import forwarded_metadata
 from memberflow.etcd.stubs import rpc_pb2
+from memberflow.local import relay
+from memberflow.local.relay import forwarded_metadata
 
 # Extracts the target member ID from each kind of membership request.
 _SUBJECTS: dict[str, Callable[[bytes], int]] = {

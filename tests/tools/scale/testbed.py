@@ -16,9 +16,9 @@ from temporalio.client import Client, WorkflowFailureError, WorkflowHandle
 from temporalio.common import Priority
 
 from memberflow.local.processes import free_port
-from memberflow.messages.ids import WORKFLOW_TYPES, change_id
-from memberflow.messages.queues import TASK_QUEUE, fairness_key
-from memberflow.messages.requests import JoinRequest
+from memberflow.payloads.ids import WORKFLOW_TYPES, change_id
+from memberflow.payloads.queues import TASK_QUEUE, fairness_key
+from memberflow.payloads.requests import JoinRequest
 from memberflow.settings import quiet_runtime
 from support.harness.dev_server import DevServer
 from support.harness.worker_process import WorkerProcess

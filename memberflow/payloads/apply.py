@@ -10,10 +10,10 @@ from pydantic import FailFast, Field, field_validator
 
 from memberflow.membership.config.strict_model import StrictModel
 from memberflow.membership.desired_state import PlannedChange
-from memberflow.membership.model.names import MAX_PEER_URLS, Name
 from memberflow.membership.model.verdicts import Check, Wait
-from memberflow.messages.ids import apply_id
-from memberflow.messages.requests import (
+from memberflow.membership.names import MAX_PEER_URLS, Name
+from memberflow.payloads.ids import apply_id
+from memberflow.payloads.requests import (
     CLIENTS_UPDATED,
     ChangeRequest,
     JoinRequest,

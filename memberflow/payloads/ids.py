@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Literal
 
-from memberflow.membership.model.names import is_valid_name
+from memberflow.membership.names import is_valid_name
 
 Operation = Literal["join", "remove", "replace"]
 

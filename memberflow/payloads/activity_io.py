@@ -10,8 +10,8 @@ from memberflow.membership.model.member_env import MemberEnv
 from memberflow.membership.model.status import ClusterStatus, Member
 from memberflow.membership.model.verdicts import Check, Done, StepContext, Verdict, Wait
 from memberflow.membership.reasons.reason import Reason
-from memberflow.messages.lock import LockState
-from memberflow.messages.requests import ChangeRequest, PlanRequest
+from memberflow.payloads.lock import LockState
+from memberflow.payloads.requests import ChangeRequest, PlanRequest
 
 
 @dataclass(frozen=True)

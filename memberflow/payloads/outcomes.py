@@ -8,7 +8,7 @@ from typing import Any, Literal
 from pydantic import BaseModel, ConfigDict, ValidationError
 
 from memberflow.membership.reasons.reason import Reason
-from memberflow.messages.compatibility import read_payload
+from memberflow.payloads.compatibility import read_payload
 
 OutcomeKind = Literal[
     "promoted",

@@ -9,7 +9,7 @@ from memberflow.membership.model.status import SyncProgress
 from memberflow.membership.reasons.escaping import escape_markdown
 from memberflow.membership.reasons.failures import runbook_link
 from memberflow.membership.reasons.reason import Reason
-from memberflow.messages.outcomes import Outcome
+from memberflow.payloads.outcomes import Outcome
 
 Stage = Literal[
     "preflight",

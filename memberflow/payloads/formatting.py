@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from memberflow.messages.requests import Request
+from memberflow.payloads.requests import Request
 
 #: Fields that are ignored when deciding whether two requests describe the same change.
 IGNORED_IN_COMPARISON = {"cluster", "requested_by"}

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable
 
-from memberflow.membership.model.names import is_valid_name, try_parse_url
 from memberflow.membership.model.status import DISCONNECTED, FAILED, ClusterStatus, Member, State
-from memberflow.membership.model.verdicts import Refuse, StepContext, Warn
+from memberflow.membership.model.verdicts import Warn
+from memberflow.membership.names import is_valid_name, try_parse_url
 from memberflow.membership.reasons.codes import Code
 from memberflow.membership.reasons.failures import Failure, runbook_link
 from memberflow.membership.reasons.lists import join_words
@@ -21,26 +21,6 @@ def replace_command(cluster: str, old_id: str, name: str = "NAME", peer_urls: It
     """Return the command that replaces a member. It has the ID, which also works if the name or URL is reused."""
     options = "".join(f" --peer-url {url}" for url in peer_urls)
     return f"memberflow replace {cluster} {old_id} {name}{options}"
-
-
-def refuse_zombie(member: Member, consequence: str = "it has no vote") -> Refuse:
-    """
-    Refuse a change because of a zombie member: one that was removed, but that etcd lists again (etcd#20967).
-
-    Removing it a second time makes every member panic (verified by experiment).
-    """
-    return Refuse(
-        f"{member.label} is a zombie member (removed earlier but listed again, see etcd#20967); {consequence}",
-        "do not remove it on etcd 3.6, not even with etcdctl, because etcd would crash. If the cluster version is 3.6, "
-        "run `etcdctl downgrade enable 3.5` first. Restart all members with etcd 3.5.26 or a later 3.5 release. If "
-        f"they still list it, run `etcdctl member remove {member.id}`, which is safe there. Then upgrade again",
-        Failure.ZOMBIE_MEMBER,
-    )
-
-
-def refuse_corrupt_alarm(status: ClusterStatus, cluster: str) -> Refuse:
-    message = f"a CORRUPT alarm is active on {', '.join(status.corrupt)}"
-    return Refuse(message, hint_for_corrupt_alarm(status, cluster), Failure.CORRUPT_ALARM)
 
 
 def hint_for_corrupt_alarm(status: ClusterStatus, cluster: str) -> str:
@@ -59,11 +39,6 @@ def hint_for_corrupt_alarm(status: ClusterStatus, cluster: str) -> str:
         "with `etcdctl endpoint hashkv --cluster`. If one differs from the majority, remove it with "
         f"`memberflow remove {cluster} MEMBER --force`. Once they all agree, run `etcdctl alarm disarm`"
     )
-
-
-def refuse_promoted_learner(member: Member) -> Refuse:
-    """Refuse to remove a learner that has been promoted in the meantime."""
-    return Refuse(f"{member.label} has become a voter in the meantime", code=Failure.BECAME_VOTER)
 
 
 def hint_for_foreign_learner(cluster: str, status: ClusterStatus, learner: Member) -> str:
@@ -133,12 +108,6 @@ def _hint_for_diverged_voter(status: ClusterStatus, cluster: str, voter: Member)
             f"`etcdctl --endpoints={url} snapshot save {voter.id}.db`. Then {hint}"
         )
     return hint
-
-
-def refuse_if_diverged(status: ClusterStatus, cluster: str) -> Refuse | None:
-    """Return a refusal if any voter has diverged."""
-    divergence = describe_divergence(status, cluster)
-    return Refuse(divergence.message, divergence.hint, Failure.DATA_DIVERGED) if divergence else None
 
 
 def format_revisions(status: ClusterStatus) -> str:
@@ -230,11 +199,3 @@ def hint_for_unreachable_voters(status: ClusterStatus, voters: Collection[Member
 def format_voter_count(count: int) -> str:
     """Return "1 voter", "2 voters", and so on."""
     return f"{count} voter" if count == 1 else f"{count} voters"
-
-
-def refuse_removed_by_others(context: StepContext) -> Refuse:
-    return Refuse(
-        f"{context.name} ({context.member_id}) was removed from the cluster by someone else",
-        "empty its data directory, then run the same command again",
-        Failure.REMOVED_BY_OTHERS,
-    )

@@ -2,7 +2,7 @@
 A fault-injecting relay in front of an etcd member, which drops the first response to a given RPC.
 
 A relay forwards both gRPC and plain HTTP on one port. The demo puts one in front of each member.
-`python -m memberflow.etcd.relay` runs relays until its stdin is closed, and prints `lost` or `passed` for each request
+`python -m memberflow.local.relay` runs relays until its stdin is closed, and prints `lost` or `passed` for each request
 to that RPC.
 """
 

@@ -9,7 +9,7 @@ from memberflow.membership.model.failure_tolerance import failure_tolerance
 from memberflow.membership.model.status import ClusterStatus
 from memberflow.membership.model.versions import parse_version
 from memberflow.membership.reasons.reason import Reason
-from memberflow.messages.lock import LockState
+from memberflow.payloads.lock import LockState
 
 
 @dataclass(frozen=True)

@@ -1,0 +1,1 @@
+"""Messages and hints that explain the state of a cluster. They decide nothing."""

@@ -1,0 +1,50 @@
+"""Refusals that the rules of several requests share."""
+
+from __future__ import annotations
+
+from memberflow.membership.diagnosis.wording import (
+    describe_divergence,
+    hint_for_corrupt_alarm,
+)
+from memberflow.membership.model.status import ClusterStatus, Member
+from memberflow.membership.model.verdicts import Refuse, StepContext
+from memberflow.membership.reasons.failures import Failure
+
+
+def refuse_zombie(member: Member, consequence: str = "it has no vote") -> Refuse:
+    """
+    Refuse a change because of a zombie member: one that was removed, but that etcd lists again (etcd#20967).
+
+    Removing it a second time makes every member panic (verified by experiment).
+    """
+    return Refuse(
+        f"{member.label} is a zombie member (removed earlier but listed again, see etcd#20967); {consequence}",
+        "do not remove it on etcd 3.6, not even with etcdctl, because etcd would crash. If the cluster version is 3.6, "
+        "run `etcdctl downgrade enable 3.5` first. Restart all members with etcd 3.5.26 or a later 3.5 release. If "
+        f"they still list it, run `etcdctl member remove {member.id}`, which is safe there. Then upgrade again",
+        Failure.ZOMBIE_MEMBER,
+    )
+
+
+def refuse_corrupt_alarm(status: ClusterStatus, cluster: str) -> Refuse:
+    message = f"a CORRUPT alarm is active on {', '.join(status.corrupt)}"
+    return Refuse(message, hint_for_corrupt_alarm(status, cluster), Failure.CORRUPT_ALARM)
+
+
+def refuse_promoted_learner(member: Member) -> Refuse:
+    """Refuse to remove a learner that has been promoted in the meantime."""
+    return Refuse(f"{member.label} has become a voter in the meantime", code=Failure.BECAME_VOTER)
+
+
+def refuse_if_diverged(status: ClusterStatus, cluster: str) -> Refuse | None:
+    """Return a refusal if any voter has diverged."""
+    divergence = describe_divergence(status, cluster)
+    return Refuse(divergence.message, divergence.hint, Failure.DATA_DIVERGED) if divergence else None
+
+
+def refuse_removed_by_others(context: StepContext) -> Refuse:
+    return Refuse(
+        f"{context.name} ({context.member_id}) was removed from the cluster by someone else",
+        "empty its data directory, then run the same command again",
+        Failure.REMOVED_BY_OTHERS,
+    )
