@@ -11,7 +11,8 @@ from typing import Any
 from temporalio.client import Client
 from temporalio.service import RPCError
 
-from memberflow.cli.app import StartState, command_line_text, invocation
+from memberflow.cli.app import StartState, invocation
+from memberflow.cli.command_line import command_line_text, keep_options
 from memberflow.cli.member_env import MemberEnvWriter
 from memberflow.cli.progress import ProgressDisplay, describe_progress
 from memberflow.cli.session import connect_with_worker
@@ -226,6 +227,8 @@ def _follow_up_hint(outcome: Outcome) -> str | None:
 def outcome_to_json(outcome: Outcome) -> dict[str, Any]:
     """Return the outcome as a JSON object without null fields. `member_id` is always present, and may be null."""
     fields = outcome.model_dump(mode="json", exclude_none=True)
+    if outcome.hint:
+        fields["hint"] = keep_options(outcome.hint)
     return {**outcome.model_dump(include={"cluster", "member", "member_id"}), **fields}
 
 

@@ -8,6 +8,7 @@ from memberflow.membership.model.status import DISCONNECTED, FAILED, ClusterStat
 from memberflow.membership.model.verdicts import Warn
 from memberflow.membership.names import is_valid_name, try_parse_url
 from memberflow.membership.reasons.codes import Code
+from memberflow.membership.reasons.commands import format_command
 from memberflow.membership.reasons.failures import Failure, runbook_link
 from memberflow.membership.reasons.lists import join_words
 
@@ -19,8 +20,7 @@ FREE_SPACE_HINT = (
 
 def replace_command(cluster: str, old_id: str, name: str = "NAME", peer_urls: Iterable[str] = ("URL",)) -> str:
     """Return the command that replaces a member. It has the ID, which also works if the name or URL is reused."""
-    options = "".join(f" --peer-url {url}" for url in peer_urls)
-    return f"memberflow replace {cluster} {old_id} {name}{options}"
+    return format_command("replace", cluster, old_id, name, peer_url=peer_urls)
 
 
 def hint_for_corrupt_alarm(status: ClusterStatus, cluster: str) -> str:

@@ -1,0 +1,23 @@
+"""Format the commands that hints suggest, so that they can be pasted into a shell."""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Iterable
+
+
+def format_command(*words: str, **options: str | bool | Iterable[str] | None) -> str:
+    """
+    Return a memberflow command line in which every word is quoted for a POSIX shell. Empty words are left out.
+
+    `peer_url=["a", "b"]` becomes `--peer-url a --peer-url b`, and `force=True` becomes `--force`. An option whose value
+    is false or empty is left out.
+    """
+    line = ["memberflow", *filter(None, words)]
+    for name, value in options.items():
+        flag = f"--{name.replace('_', '-')}"
+        if value is True:
+            line.append(flag)
+        elif value:
+            line += [word for item in ([value] if isinstance(value, str) else value) for word in (flag, item)]
+    return shlex.join(line)
