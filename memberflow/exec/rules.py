@@ -20,7 +20,7 @@ from memberflow.membership.names import is_same_host, is_same_url
 from memberflow.membership.reasons.codes import Code
 from memberflow.membership.reasons.failures import TIMEOUTS, Failure
 from memberflow.membership.reasons.reason import Reason
-from memberflow.membership.rules.cluster import is_stable
+from memberflow.membership.rules.cluster import wait_if_unstable
 from memberflow.membership.steps import ROLLBACK
 from memberflow.payloads.outcomes import Outcome
 
@@ -187,7 +187,7 @@ def decide(observed: Observation) -> Action | Replace | Wait:
         return Action.BOOTSTRAP
     if not isinstance(status, ClusterStatus):
         return Wait(status.message, status.hint, code=status.code)
-    if wait := _wait_if_other_cluster(observed, status) or is_stable(status) or _wait_if_ambiguous(observed):
+    if wait := _wait_if_other_cluster(observed, status) or wait_if_unstable(status) or _wait_if_ambiguous(observed):
         return wait
     if change and change.is_stopping:
         return Wait("the change that adds this machine is stopping", code=Code.AWAITING_OTHER_CHANGE)
