@@ -26,9 +26,9 @@ class CommandLine:
     options: dict[str, Any] = field(default_factory=dict)
 
     @classmethod
-    def parse(cls, ctx: Any, name: str, args: list[str]) -> CommandLine:
-        """Parse the arguments of the command `name`, without converting their values. Raises TyperException."""
-        values, _, params = ctx.find_root().command.get_command(ctx, name).make_parser(ctx).parse_args(list(args))
+    def parse(cls, ctx: Any, command: Any, args: list[str]) -> CommandLine:
+        """Parse the arguments of a Typer command, without converting their values. Raises TyperException."""
+        values, _, params = command.make_parser(ctx).parse_args(list(args))
         arguments, options = {}, {}
         for param in params:
             value = values[param.name]
@@ -36,7 +36,7 @@ class CommandLine:
                 arguments[param.name] = value if isinstance(value, str) else ""
             elif (option := max(param.opts, key=len).lstrip("-")) != "password":
                 options[option] = _without_password(option, value)
-        return cls(name, arguments, options)
+        return cls(command.name, arguments, options)
 
     def __str__(self) -> str:
         return format_command(self.command, *self.arguments.values(), **self.options)
@@ -61,7 +61,7 @@ _current = _Current()
 
 def remember_command_line(ctx: Any, args: list[str]) -> None:
     """Record the command that this process runs. Raises TyperException if `args` cannot be parsed."""
-    _current.ctx, _current.line = ctx, CommandLine.parse(ctx, ctx.info_name, args)
+    _current.ctx, _current.line = ctx, CommandLine.parse(ctx, ctx.command, args)
 
 
 def command_line_text(**arguments: str) -> str:
@@ -76,21 +76,21 @@ def keep_options(hint: str) -> str:
     A worker knows the request, but not options such as --dry-run, --until and --env-file. Its `join` or `replace` takes
     the place of the user's if it adds the same member, and its `remove` takes the place of a `remove`.
     """
-    return _SUGGESTED_CHANGE.sub(_with_options, hint) if _current.ctx else hint
+    return _SUGGESTED_CHANGE.sub(_with_options, hint)
 
 
 def _with_options(match: re.Match[str]) -> str:
     ctx, given = _current.ctx, _current.line
+    if given.command not in ("join", "replace", "remove"):
+        return match[0]
+    command = ctx.find_root().command.get_command(ctx, match[1])
     try:
-        suggested = CommandLine.parse(ctx, match[1], shlex.split(match[2]))
+        suggested = CommandLine.parse(ctx, command, shlex.split(match[2]))
     except (ValueError, TyperException):
         return match[0]
-    is_change = given.command in ("join", "replace", "remove")
-    if not is_change or any(suggested.arguments.get(key) != given.arguments.get(key) for key in ("cluster", "name")):
+    if any(suggested.arguments.get(key) != given.arguments.get(key) for key in ("cluster", "name")):
         return match[0]
-    accepted = {
-        flag.lstrip("-") for param in ctx.find_root().command.get_command(ctx, match[1]).params for flag in param.opts
-    }
+    accepted = {flag.lstrip("-") for param in command.params for flag in param.opts}
     if suggested.command == "remove":  # it may be about another member, for which the user has waived nothing
         accepted.remove("force")
     kept = {name: value for name, value in given.options.items() if name in accepted - suggested.options.keys()}
