@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
+from typing import NamedTuple
 
 
 @dataclass(frozen=True)
@@ -39,3 +40,20 @@ class Identity:
 
     cluster_id: str
     member_id: str
+
+
+class ChangeRun(NamedTuple):
+    """A run of a change in Temporal, as the join record names it."""
+
+    workflow_id: str
+    #: Empty for the latest run.
+    run_id: str = ""
+
+
+@dataclass(frozen=True)
+class Paths:
+    """The paths that hints name."""
+
+    data_dir: str = ""
+    marker: str = ""
+    join_record: str = ""

@@ -1,7 +1,8 @@
 """
 The local half of `memberflow exec`: a member's directories, and replacing this process with etcd.
 
-Every restart imports this module, so it must not import anything slow.
+Every restart imports this module, so it must not import anything slow. Nothing here writes through a symbolic link
+below the data directory, which etcd's user could have planted.
 """
 
 from __future__ import annotations
@@ -10,13 +11,13 @@ import os
 import signal
 import sys
 import time
-from collections.abc import Mapping, Sequence
-from contextlib import suppress
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import NoReturn
 
 from memberflow.client.errors import DONE, USAGE, CommandError
-from memberflow.exec.disk import Disk, FreeSpace
+from memberflow.exec.disk import ChangeRun, Disk, FreeSpace
 from memberflow.exec.etcd_command import EtcdCommand, read_etcd_command
 from memberflow.exec.wal import read_identity
 from memberflow.membership.reasons.escaping import escape_control_chars
@@ -106,27 +107,35 @@ def read_free_space(command: EtcdCommand) -> FreeSpace | None:
 
 def write_join_record(command: EtcdCommand, workflow_id: str, run_id: str) -> None:
     """Record which change has added the member. Without the record, the member merely does not rejoin by itself."""
-    from memberflow.local.files import write_atomically
-
     path = join_record_path(command)
     try:
-        _create_private_directory(path.parent)
-        write_atomically(path, f"{workflow_id} {run_id}\n".encode(), 0o600)
+        with _open_directory(command, path.parent, create=True) as directory:
+            with suppress(FileNotFoundError):
+                os.unlink(path.name, dir_fd=directory)
+            descriptor = os.open(path.name, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600, dir_fd=directory)
+            with os.fdopen(descriptor, "wb", buffering=0) as file:
+                file.write(f"{workflow_id} {run_id}\n".encode())
+                os.fsync(file.fileno())
     except OSError as error:
         log(f"warning: cannot write {path}: {error.strerror}")
 
 
-def read_join_record(command: EtcdCommand) -> tuple[str, str] | None:
-    """Return the workflow ID and run ID of the change that added the member, or None if there is no valid record."""
-    with suppress(OSError, ValueError):
-        workflow_id, run_id = join_record_path(command).read_text().split()
-        return workflow_id, run_id
+def read_join_record(command: EtcdCommand) -> ChangeRun | None:
+    """Return the change that added the member, or None if there is no valid record."""
+    path, flags = join_record_path(command), os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK  # a pipe would block
+    with (
+        suppress(OSError, ValueError),
+        _open_directory(command, path.parent) as directory,
+        os.fdopen(os.open(path.name, flags, dir_fd=directory), "rb") as file,
+    ):
+        workflow_id, run_id = (file.read() or b"").decode().split()
+        return ChangeRun(workflow_id, run_id)
     return None
 
 
 def remove_join_record(command: EtcdCommand) -> None:
     with suppress(OSError):
-        join_record_path(command).unlink()
+        _unlink(command, join_record_path(command))
 
 
 def join_record_path(command: EtcdCommand) -> Path:
@@ -174,9 +183,14 @@ def prepare_first_start(command: EtcdCommand) -> None:
     command.check_first_start()
     if not shutil.which(command.argv[0]):
         raise CommandError(USAGE, f"cannot run {command.argv[0]}: not found, or not executable")
+    for path in (command.data_dir / "member", command.wal_dir, *command.wal_dir.parents):
+        if command.data_dir in path.parents and path.is_symlink():
+            hint = "remove it, and use --data-dir or --wal-dir to keep the data elsewhere"
+            raise CommandError(USAGE, f"{path} is a symbolic link, which a first start does not follow", hint)
     for directory in (command.data_dir, command.wal_dir):
         try:
-            _create_private_directory(directory)
+            with _open_directory(command, directory, create=True):
+                pass
         except OSError as error:
             message = f"cannot create {directory}: {error.strerror}"
             raise CommandError(USAGE, message, "check --data-dir and --wal-dir") from None
@@ -211,6 +225,34 @@ def lock_data_directory(command: EtcdCommand) -> str:
     return f"{machine}/{stat.st_dev}/{stat.st_ino}"
 
 
+@contextmanager
+def _open_directory(command: EtcdCommand, directory: Path, *, create: bool = False) -> Iterator[int]:
+    """
+    Yield a descriptor of the directory. Raises OSError if a part of its path below the data directory is a symlink.
+
+    The data directory, and a WAL directory outside it, are the operator's choice, and are opened as they are given.
+    """
+    base = command.data_dir if directory.is_relative_to(command.data_dir) else directory
+    if create:
+        _create_private_directory(base)
+    descriptors = [os.open(base, os.O_RDONLY | os.O_DIRECTORY)]
+    try:
+        for name in directory.relative_to(base).parts:
+            if create:
+                with suppress(FileExistsError):
+                    os.mkdir(name, 0o700, dir_fd=descriptors[-1])
+            descriptors.append(os.open(name, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW, dir_fd=descriptors[-1]))
+        yield descriptors[-1]
+    finally:
+        for descriptor in descriptors:
+            os.close(descriptor)
+
+
+def _unlink(command: EtcdCommand, path: Path) -> None:
+    with _open_directory(command, path.parent) as directory:
+        os.unlink(path.name, dir_fd=directory)
+
+
 def _create_private_directory(directory: Path) -> None:
     if not directory.is_dir():
         _create_private_directory(directory.parent)
@@ -220,7 +262,7 @@ def _create_private_directory(directory: Path) -> None:
 def remove_marker(command: EtcdCommand, why: str) -> None:
     """Remove the bootstrap marker if there is one, so that it cannot bootstrap a cluster later."""
     with suppress(OSError):
-        marker_path(command).unlink()
+        _unlink(command, marker_path(command))
         log(f"removed the bootstrap marker {marker_path(command)}, because {why}")
 
 
@@ -230,7 +272,8 @@ def rename_leftovers(command: EtcdCommand) -> None:
     for directory in (command.data_dir / "member", command.wal_dir):
         if any(not path.is_dir() and path.name != _JOIN_RECORD for path in directory.rglob("*")):
             target = directory.with_name(f"{directory.name}.{suffix}-{os.urandom(2).hex()}")
-            directory.rename(target)
+            with _open_directory(command, directory.parent) as parent:
+                os.rename(directory.name, target.name, src_dir_fd=parent, dst_dir_fd=parent)
             log(f"renamed {directory} to {target}; delete it once you no longer need it")
 
 
