@@ -7,7 +7,7 @@ import asyncio
 from memberflow.exec import launch
 from memberflow.exec.disk import Identity
 from memberflow.exec.etcd_command import EtcdCommand
-from memberflow.exec.wal import read_identity
+from memberflow.exec.wal import may_have_been_voter, read_identity
 
 # In seconds. A member with data must start without Temporal, and a rolled-back learner asks again after its next exit.
 _LOOKUP_TIMEOUT = 5.0
@@ -25,7 +25,18 @@ def may_rejoin(etcd: EtcdCommand) -> bool:
         return False
     if result is False:
         launch.remove_join_record(etcd)
-    return bool(result)
+    if not result:
+        return False
+    # Any caller can forge an outcome, and choose when the run closes. None can take a promotion out of the WAL. The
+    # record stays, because the WAL may only have a torn end, which etcd repairs.
+    if may_have_been_voter(etcd.wal_dir, data.member_id):
+        launch.log(
+            f"warning: {record.workflow_id} reports that it rolled back learner {data.member_id}, but the WAL shows "
+            "that this member may have been a voter, so its data stays in place"
+        )
+        return False
+    launch.log(f"this machine's data is that of learner {data.member_id}, which was rolled back after a timeout")
+    return True
 
 
 async def _was_rolled_back(data: Identity, workflow_id: str, run_id: str) -> bool | None:
@@ -53,7 +64,4 @@ async def _was_rolled_back(data: Identity, workflow_id: str, run_id: str) -> boo
             return False  # a new join would skip the approval
         # Whatever became of such a request, somebody does not want this member.
         removals = [await find_run(client, change_id(cluster, "remove", member)) for member in (name, data.member_id)]
-    if any(removal and removal.began > run.began for removal in removals):
-        return False
-    launch.log(f"this machine's data is that of learner {data.member_id}, which was rolled back ({outcome.failure})")
-    return True
+    return not any(removal and removal.began > run.began for removal in removals)
