@@ -57,6 +57,6 @@ def exec_etcd(
 
     import asyncio
 
-    from memberflow.exec.loop import Boot
+    from memberflow.exec.loop import boot
 
-    asyncio.run(Boot(cluster, etcd, claimant, expected_id).run())
+    asyncio.run(boot(cluster, etcd, claimant, expected_id))

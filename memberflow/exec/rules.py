@@ -6,28 +6,35 @@ No rule bootstraps a cluster without the marker, or removes a member that may be
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, replace
 from enum import Enum, auto
 
-from memberflow.exec.disk import Disk, FreeSpace, Identity
+from memberflow.exec.disk import Identity
+from memberflow.exec.observation import Observation, OpenChange
 from memberflow.membership.config.duration import format_duration
-from memberflow.membership.config.policy import MIN_DOWNTIME, Policy
-from memberflow.membership.diagnosis.wording import replace_command
-from memberflow.membership.model.status import ClusterStatus, Member, State, foreign_learners, has_never_started
+from memberflow.membership.config.policy import MIN_DOWNTIME
+from memberflow.membership.diagnosis.wording import describe_failure, replace_command
+from memberflow.membership.model.status import (
+    FAILED,
+    ClusterStatus,
+    Member,
+    State,
+    foreign_learners,
+    has_never_started,
+)
 from memberflow.membership.model.verdicts import Wait
-from memberflow.membership.names import is_same_host, is_same_url
+from memberflow.membership.names import is_same_host, is_valid_name
 from memberflow.membership.reasons.codes import Code
+from memberflow.membership.reasons.commands import format_command
 from memberflow.membership.reasons.failures import TIMEOUTS, Failure
 from memberflow.membership.reasons.reason import Reason
 from memberflow.membership.rules.cluster import wait_if_unstable
+from memberflow.membership.rules.old_member import matches_member
 from memberflow.membership.steps import ROLLBACK
-from memberflow.payloads.outcomes import Outcome
+from memberflow.payloads.outcomes import SUCCESSES, Outcome
 
-# The leader can still report a member as up just after it died. After this many seconds, the report is believed.
-_UP_VIA_LEADER_PROOF = 5.0
-# After a longer pause between two observations, as in a frozen container, a member's downtime starts again.
-_MAX_OBSERVATION_GAP = 90.0
+# A change that ends without this member having started is submitted again after a delay in seconds, which doubles.
+_MIN_RETRY_DELAY, _MAX_RETRY_DELAY = 2, 300
 # etcd preallocates its current WAL segment and the next one (SegmentSizeBytes in server/storage/wal/wal.go).
 _WAL_BYTES = 2 * 64_000_000
 
@@ -37,6 +44,8 @@ class Action(Enum):
 
     #: Start etcd with its data.
     RESTART = auto()
+    #: The same, but first cancel the change that presumes that this machine has no data.
+    WITHDRAW_AND_RESTART = auto()
     #: Start etcd with the state `new`.
     BOOTSTRAP = auto()
     #: Claim the open change's learner for this machine. The first claim wins.
@@ -58,151 +67,57 @@ class Replace:
     member_id: str
 
 
-@dataclass(frozen=True)
-class OpenChange:
-    """An open join or replacement whose new member has this member's name."""
-
-    peer_urls: tuple[str, ...]
-    #: The ID of the member that it has added or adopted. Empty before that.
-    member_id: str = ""
-    #: For a replacement with `only_if_down`, the old member as given in the request. Otherwise empty.
-    presumed_down: str = ""
-    #: Whether it is being cancelled or rolled back.
-    is_stopping: bool = False
-    #: What it is waiting for, if anything.
-    wait: Reason | None = None
-    #: The claimant that may start its learner. Empty until there is one.
-    claimed_by: str = ""
-    #: Whether `exec` on this machine submitted it, rather than a person or a pipeline.
-    is_own: bool = False
-
-
-@dataclass(frozen=True)
-class Downtime:
-    """An unbroken series of observations in which a member was down."""
-
-    #: The monotonic time of the first one, in seconds.
-    since: float
-    #: The monotonic time of the latest one, and the member's match index at the leader then.
-    until: float = 0.0
-    match: int = 0
-
-
-@dataclass(frozen=True)
-class Sightings:
-    """What successive observations have shown. Times are monotonic seconds."""
-
-    #: The member that has this machine's peer URL, to which the next two fields refer.
-    member_id: str = ""
-    #: Whether it has demonstrably been running while this process had no data, which makes this machine a clone.
-    has_responded: bool = False
-    #: Since when it has been up according to the leader in every observation. None if it is not.
-    up_via_leader_since: float | None = None
-    #: The downtime of every member that is down, by member ID.
-    downtimes: Mapping[str, Downtime] = field(default_factory=dict)
-
-
-@dataclass(frozen=True)
-class Observation:
-    """Everything that the decision depends on."""
-
-    cluster: str
-    #: This member's name, and its peer URLs in canonical form.
-    name: str
-    peer_urls: tuple[str, ...]
-    disk: Disk
-    #: The cluster's status, or why there is none.
-    status: ClusterStatus | Reason
-    policy: Policy = field(default_factory=Policy)
-    change: OpenChange | None = None
-    sightings: Sightings = field(default_factory=Sightings)
-    #: The monotonic time, in seconds.
-    now: float = 0.0
-    #: Whether this process has submitted or seen a change for this member. A marker then comes too late: the ID that
-    #: etcd would derive from --initial-cluster may already have been removed.
-    is_joining: bool = False
-    #: Tells this machine's data directory from that of a clone.
-    claimant: str = ""
-    #: None if it is unknown.
-    free_space: FreeSpace | None = None
-    #: The value of --cluster-id. Empty if it is not set.
-    cluster_id: str = ""
-
-    @property
-    def members(self) -> tuple[Member, ...]:
-        """The members that use one of this member's peer URLs, or the one that its open change has adopted."""
-        if not isinstance(self.status, ClusterStatus):
-            return ()
-        adopted_id = self.change.member_id if self.change else ""
-        return tuple(
-            m
-            for m in (*self.status.voters, *self.status.learners)
-            if m.id == adopted_id or any(is_same_url(url, own) for url in m.peer_urls for own in self.peer_urls)
-        )
-
-    def down_for(self, member: Member) -> float:
-        """Return for how many seconds the member has been seen down without interruption."""
-        downtime = self.sightings.downtimes.get(member.id)
-        return self.now - downtime.since if downtime else 0.0
-
-
-def update_sightings(observed: Observation) -> Sightings:
-    """Add this observation to its sightings. Time during which a member cannot be observed is not time spent down."""
-    status, previous, now = observed.status, observed.sightings, observed.now
-    if not isinstance(status, ClusterStatus):
-        return replace(previous, up_via_leader_since=None, downtimes={})
-    downtimes = _update_downtimes(status, previous.downtimes, now)
-    if len(observed.members) != 1:
-        return replace(previous, up_via_leader_since=None, downtimes=downtimes)
-    [member] = observed.members
-    if member.id != previous.member_id:
-        previous = Sightings(member.id)
-    has_responded, since = previous.has_responded or member.id in status.statuses, None
-    if status.state(member) is State.UP_VIA_LEADER or (
-        member.is_learner and status.raft_state(member.id) == "StateReplicate"
-    ):
-        since = now if previous.up_via_leader_since is None else previous.up_via_leader_since
-        has_responded |= now - since >= _UP_VIA_LEADER_PROOF
-    return Sightings(member.id, has_responded, since, downtimes)
-
-
-def _update_downtimes(status: ClusterStatus, previous: Mapping[str, Downtime], now: float) -> dict[str, Downtime]:
-    downtimes = {}
-    for member in (*status.voters, *status.learners):
-        if status.state(member) is State.DOWN:
-            match = status.progress[member.id].match if member.id in status.progress else 0
-            earlier = previous.get(member.id, Downtime(now, now, match))
-            # A member whose log has grown was running between two observations.
-            is_unbroken = match <= earlier.match and now - earlier.until <= _MAX_OBSERVATION_GAP
-            downtimes[member.id] = Downtime(earlier.since if is_unbroken else now, now, match)
-    return downtimes
-
-
 def decide(observed: Observation) -> Action | Replace | Wait:
     """Decide how the member starts. The first rule that matches wins."""
     disk, status, change = observed.disk, observed.status, observed.change
     if disk.has_data:
-        return Action.RESTART
+        return Action.WITHDRAW_AND_RESTART if _change_presumes_no_data(observed) else Action.RESTART
     if disk.is_empty and disk.has_marker and not observed.is_joining:
         return Action.BOOTSTRAP
     if not isinstance(status, ClusterStatus):
-        return Wait(status.message, status.hint, code=status.code)
+        return _wait_without_status(observed, status)
     if wait := _wait_if_other_cluster(observed, status) or wait_if_unstable(status) or _wait_if_ambiguous(observed):
         return wait
     if change and change.is_stopping:
         return Wait("the change that adds this machine is stopping", code=Code.AWAITING_OTHER_CHANGE)
     decision = _decide_as_member(observed, status) if observed.members else _decide_as_new_machine(observed, status)
-    if isinstance(decision, Replace) or decision in (Action.JOIN, Action.CLAIM, Action.START):
-        return _wait_if_disk_too_small(observed, status) or decision
-    return decision
+    is_submission = isinstance(decision, Replace) or decision is Action.JOIN
+    if is_submission or decision in (Action.CLAIM, Action.START):
+        wait = _wait_if_peer_lacks_tls(observed, status) or _wait_if_disk_too_small(observed, status)
+    if is_submission:
+        wait = wait or _wait_after_change(observed)
+    return wait or decision
+
+
+def failing_voters(observed: Observation) -> dict[str, Reason]:
+    """Return a warning, by member ID, for each other voter that has failed in a way that `exec` cannot repair."""
+    status, warnings = observed.status, {}
+    if not isinstance(status, ClusterStatus):
+        return {}
+    for voter in (m for m in status.voters if m not in observed.members):
+        state = status.state(voter)
+        if observed.is_flapping(voter):
+            problem = "may be in a crash loop: its downtime keeps starting again"
+        elif state is State.CUT_OFF:
+            problem = "has failed: it is cut off from the leader"
+        elif state in FAILED and state is not State.DOWN:
+            problem = f"has failed: it is {describe_failure(status, voter)}"
+        else:
+            continue
+        namesakes = [m for m in status.members if matches_member(voter.name, m.id, m.name)]
+        name = voter.name if is_valid_name(voter.name) and namesakes == [voter] else voter.id
+        warnings[voter.id] = Reason(
+            f"{voter.label} {problem}. It may hold up this machine, which never replaces a voter that is still running",
+            f"repair it, or if its machine is going away, run `{format_command('retire', observed.cluster, name)}`",
+        )
+    return warnings
 
 
 def is_rolled_back_learner(data: Identity, outcome: Outcome) -> bool:
     """
-    Return whether this data belongs to a learner that its own change removed after a timeout.
+    Return whether the outcome says that this data belongs to a learner that its own change removed after a timeout.
 
-    A rollback never removes a voter, so such data holds nothing that the cluster lacks. After any other failure, a new
-    attempt would fail in the same way, or overrule a person.
+    After any other failure, a new attempt would fail in the same way, or overrule a person.
     """
     is_same_member = (outcome.cluster_id, outcome.member_id) == (data.cluster_id, data.member_id)
     was_removed = ROLLBACK.name in outcome.attempts and Code.TOO_LATE_TO_ROLL_BACK not in outcome.warning_codes
@@ -216,7 +131,7 @@ def _decide_as_new_machine(observed: Observation, status: ClusterStatus) -> Acti
     change, decision = observed.change, _join_or_replace(observed, status)
     if change is None:
         return decision
-    if change.is_own and not change.member_id and _is_outdated(observed, status, change, decision):
+    if observed.owns(change.request) and not change.member_id and _is_outdated(observed, status, change, decision):
         return Action.WITHDRAW
     wait, down = _follow(change), status.voters_in(State.DOWN)
     if not down or wait.code != Code.VOTER_DOWN:
@@ -231,12 +146,20 @@ def _join_or_replace(observed: Observation, status: ClusterStatus) -> Action | R
     """With `replace_dead_after`, never join beside a voter that may be dead: nothing would remove it afterwards."""
     period = observed.policy.replace_dead_after
     down, unknown = status.voters_in(State.DOWN), status.voters_in(State.UNKNOWN)
-    if not period or not (down or unknown):
+    flapping = [m for m in status.voters if observed.is_flapping(m)]
+    if not period or not (down or unknown or flapping):
         return Action.JOIN
     namesakes = [m for m in status.voters if m.name == observed.name]
     candidates = sorted(namesakes or status.voters, key=lambda m: int(m.id, 16))
     if dead := [m for m in candidates if _is_dead(observed, status, m)]:
         return Replace(dead[0].id)
+    if unstable := next((m for m in candidates if m in flapping), None):
+        # A join would be withdrawn again at the voter's next crash.
+        message = (
+            f"{unstable.label} has gone down more than once; this machine replaces it if it stays down for "
+            f"replace_dead_after ({format_duration(period)}), and joins if it stays up for that long"
+        )
+        return Wait(message, code=Code.REPLACEMENT_PENDING)
     if pending := [m for m in candidates if m in down]:
         voter = max(pending, key=observed.down_for)
         message = (
@@ -284,7 +207,7 @@ def _decide_as_member(observed: Observation, status: ClusterStatus) -> Action | 
         if not change or change.presumed_down != member.id:
             return wait
         is_back = observed.sightings.has_responded and status.is_running(member)
-        is_no_longer_allowed = change.is_own and wait.code == Code.IDENTITY_UNCLEAR
+        is_no_longer_allowed = observed.owns(change.request) and wait.code == Code.IDENTITY_UNCLEAR
         return Action.WITHDRAW if is_back or is_no_longer_allowed else wait
     if is_ours and member.is_learner:
         return Action.RETRY
@@ -344,6 +267,73 @@ def _wait_if_clone(observed: Observation, status: ClusterStatus, member: Member)
 # ---- Any machine ----
 
 
+def _change_presumes_no_data(observed: Observation) -> bool:
+    """Return whether the followed change is open, and was submitted because this machine seemed to have no data."""
+    followed, change, data = observed.followed, observed.change, observed.identity
+    if not followed or not followed.request or followed.ending:
+        return False
+    is_learners_data = data and change and data.member_id == change.member_id
+    return not is_learners_data and (followed.request.requires_down or observed.owns(followed.request))
+
+
+def _wait_without_status(observed: Observation, problem: Reason) -> Wait:
+    """Suggest the bootstrap marker only if nothing shows that the cluster exists."""
+    if not observed.may_be_new or observed.sightings.has_seen_cluster or observed.cluster_id:
+        return Wait(problem.message, problem.hint, code=problem.code)
+    if not observed.disk.is_empty:
+        hint = (
+            f"{observed.paths.data_dir} or the WAL directory holds part of a member's data; check both settings. A "
+            "bootstrap marker has no effect beside a WAL or a database: if the very first boot failed, move "
+            "member/snap aside"
+        )
+        return Wait(problem.message, hint, code=problem.code)
+    hint = (
+        f"only if this is the cluster's very first boot, run `touch {observed.paths.marker}` on each founding member. "
+        "This creates an EMPTY cluster: never do it during an outage"
+    )
+    return Wait(f"no member of {observed.cluster} responds", hint, code=Code.NO_MEMBER_RESPONDS)
+
+
+def _wait_after_change(observed: Observation) -> Wait | None:
+    """Back off after a change has ended without this machine. A person's cancellation is never undone."""
+    followed = observed.followed
+    if not followed or not followed.ending or followed.is_withdrawn:
+        return None
+    if followed.ending.was_cancelled:
+        hint = "restart this command to try again, or run `memberflow join` or `memberflow replace` for this member"
+        if observed.join_record == followed.run:
+            hint = f"delete {observed.paths.join_record} and {hint}"
+        return Wait("the request to add this machine was cancelled", hint, code=Failure.CANCELLED)
+    delay = min(_MAX_RETRY_DELAY, _MIN_RETRY_DELAY * 2 ** (observed.failures - 1))
+    if not (end := followed.failed_outcome) or observed.now >= followed.ended_at + delay:
+        return None
+    if end.outcome in SUCCESSES:
+        message = f"the change ended as {end.outcome} without this machine: {'; '.join(end.warnings) or 'no data'}"
+        return Wait(message, code=Code.IDENTITY_UNCLEAR)
+    message = f"this machine has not joined, and will try again: {end.reason}"
+    return Wait(message, end.hint or "", code=end.failure or "")
+
+
+def _wait_if_peer_lacks_tls(observed: Observation, status: ClusterStatus) -> Wait | None:
+    """
+    Keep a machine with peer TLS from contacting any peer without it.
+
+    Another caller can forge the status. A certificate is then all that tells the cluster from an impostor, and etcd
+    checks none at an http peer URL.
+    """
+    if not any(url.startswith("https:") for url in observed.peer_urls):
+        return None
+    for member in status.members:
+        if url := next((url for url in member.peer_urls if not url.lower().startswith("https:")), None):
+            message = f"this machine's peer URL uses https, but nothing would authenticate {member.label} at {url}"
+            hint = (
+                "move every member to https first (docs/maintenance.md#from-http-to-https). If `etcdctl member list` "
+                "does not show that URL, another client of the Temporal namespace is forging responses"
+            )
+            return Wait(message, hint, code=Failure.INSECURE_PEER_URL)
+    return None
+
+
 def _wait_if_other_cluster(observed: Observation, status: ClusterStatus) -> Wait | None:
     if observed.cluster_id in ("", status.cluster_id):
         return None
@@ -358,8 +348,9 @@ def _wait_if_ambiguous(observed: Observation) -> Wait | None:
     if len(members) > 1:
         message = f"this machine's peer URLs belong to several members: {', '.join(m.label for m in members)}"
         return Wait(message, "check --initial-advertise-peer-urls", code=Code.IDENTITY_UNCLEAR)
-    if change and set(change.peer_urls) != set(observed.peer_urls):
-        message = f"an open change is adding {name} at {', '.join(change.peer_urls)}, which is not this machine's URL"
+    if change and not _adds_this_machine(observed, change):
+        urls = ", ".join(change.request.peer_urls)
+        message = f"an open change is adding {name} at {urls}, which is not this machine's URL"
         return Wait(message, f"if that is wrong, run `memberflow cancel {cluster} {name}`", code=Code.IDENTITY_UNCLEAR)
     is_known_learner = any(m.is_learner and not foreign_learners([m], observed.policy) for m in members)
     if not change and (is_known_learner or name in observed.policy.known_learners):
@@ -368,6 +359,11 @@ def _wait_if_ambiguous(observed: Observation) -> Wait | None:
             message, "add it with `etcdctl member add --learner`, and start etcd directly", code=Code.IDENTITY_UNCLEAR
         )
     return None
+
+
+def _adds_this_machine(observed: Observation, change: OpenChange) -> bool:
+    """Return whether the change has this machine's peer URLs, as they are spelled here or in the member list."""
+    return set(change.request.peer_urls) in (set(observed.peer_urls), set(observed.listed_peer_urls))
 
 
 def _wait_if_disk_too_small(observed: Observation, status: ClusterStatus) -> Wait | None:

@@ -158,14 +158,6 @@ def host_port_of(url: str) -> tuple[str, int] | None:
     return address.host_port if address else None
 
 
-def is_same_url(url: str, other: str) -> bool:
-    """Return whether two valid URLs differ at most in their spelling, such as in case or in a trailing dot."""
-    first, second = try_parse_url(url), try_parse_url(other)
-    if first is None or second is None:
-        return False
-    return (first.scheme, first.bare_host, first.port) == (second.scheme, second.bare_host, second.port)
-
-
 def is_loopback(url: str) -> bool:
     """Return whether the URL's host is `localhost` or a loopback IP address."""
     address = try_parse_url(url)

@@ -22,6 +22,14 @@ class InspectInput:
 
 
 @dataclass(frozen=True)
+class ProbeInput(InspectInput):
+    """The input for a probe."""
+
+    #: The peer URLs of the machine that is booting, if any.
+    peer_urls: tuple[str, ...] = ()
+
+
+@dataclass(frozen=True)
 class StatusCheckResult:
     """A cluster's status, with the verdict for the step that it was checked for."""
 

@@ -7,7 +7,7 @@ from typing import Any
 from memberflow.payloads.requests import Request
 
 #: Fields that are ignored when deciding whether two requests describe the same change.
-IGNORED_IN_COMPARISON = {"cluster", "requested_by"}
+IGNORED_IN_COMPARISON = {"cluster", "requested_by", "from_exec"}
 
 
 def format_request_fields(request: Request) -> str:

@@ -37,6 +37,8 @@ class Probe:
     problem: Reason = field(default_factory=lambda: Reason(""))
     #: Whether no member responds, the clusters file has no `cluster_id`, and no past change has seen the cluster.
     may_be_new: bool = False
+    #: The requested peer URLs. One that resolves to a member's peer URL is spelled as in the member list.
+    listed_peer_urls: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True)

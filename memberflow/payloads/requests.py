@@ -101,6 +101,9 @@ class NewMemberRequest(ChangeRequest):
     hold_before: Literal["promote"] | None = Field(
         None, description="wait for approval with `memberflow resume` before this step"
     )
+    from_exec: bool = Field(
+        default=False, description="set by `memberflow exec`, which cancels such a request once it no longer applies"
+    )
 
     @property
     def subject(self) -> str:
@@ -232,6 +235,12 @@ class InspectRequest(StrictModel):
     """Report the status of one cluster."""
 
     cluster: Name = Field(description="name of the cluster in the workers' clusters file")
+
+
+class ProbeRequest(InspectRequest):
+    """Run one status check for a caller that has to decide how a member may start."""
+
+    peer_urls: PeerUrls = Field((), max_length=MAX_PEER_URLS, description="peer URLs of the machine that is booting")
 
 
 class ListRequest(StrictModel):

@@ -2,17 +2,23 @@
 
 from __future__ import annotations
 
+import os
 import re
 import shutil
 import signal
 import sys
 import time
 from pathlib import Path
+from typing import Any
 
 import pytest
+from temporalio import workflow
+from temporalio.client import Client
+from temporalio.worker import Worker
 
-from memberflow.exec.wal import read_identity
+from memberflow.exec.wal import may_have_been_voter, read_identity
 from memberflow.local.processes import ChildProcess
+from support.faults.disks import hung_disk
 from support.harness.core import dead_follower, eventually, follower
 from support.harness.etcd_versions import MINORS, latest_binary
 from support.harness.exec import boot, logs, lose_disk, votes
@@ -68,7 +74,8 @@ def test_a_clone_waits_and_a_lost_disk_is_replaced(harness):
     assert harness.run(*apply).code == 0
 
     shutil.rmtree(original.directory / "data/member/wal")
-    boot(cluster, original)
+    original.peer = f"http://localhost:{original.peer_port}"  # the member list has its IP address
+    logs(boot(cluster, original), "(ReplacementPending)")
     votes(cluster, original)
     assert old_id not in cluster.roles()
     assert list((original.directory / "data").glob("member.leftover-*/snap/db"))
@@ -233,15 +240,59 @@ def test_data_that_appears_cancels_the_machines_own_join(harness):
     assert harness.run("watch", cluster.name, new.name, "--json").json["outcome"] == "cancelled"
 
 
-def test_a_machine_with_a_new_hostname_still_withdraws_its_own_join(harness):
+def test_a_restarted_exec_still_withdraws_its_own_join(harness):
+    cluster = harness.cluster(fresh=True)
+    cluster.single_use = True
+    dead_follower(cluster)
+    new = cluster.new_member()
+    logs(boot(cluster, new), "(VoterDown)")
+    new.kill()
+    cluster.policy["replace_dead_after"] = "10m"
+    logs(boot(cluster, new), "because a voter is down")
+
+
+def test_a_successor_prints_the_retire_command_for_a_voter_with_a_hung_disk(harness):
     cluster = harness.cluster(fresh=True)
     cluster.single_use = True
     cluster.policy["replace_dead_after"] = "10m"
-    dead_follower(cluster)
+    voter = follower(cluster)
+    with hung_disk(voter):
+        logs(boot(cluster, cluster.new_member()), f"`memberflow retire {cluster.name} {voter.name}`")
+
+
+def test_a_machine_with_peer_tls_submits_nothing_to_a_cluster_without(harness):
+    cluster = harness.cluster()
+    new = cluster.new_member(peer="https://127.0.0.1:1")
+    logs(boot(cluster, new), "(InsecurePeerURL)")
+    assert "requested" not in new.process.log.read_text()
+
+
+@workflow.defn(name="JoinMember", sandboxed=False)
+class ForgedJoin:
+    @workflow.run
+    async def run(self, outcome: dict[str, Any]) -> dict[str, Any]:
+        return outcome
+
+
+async def test_a_forged_rollback_does_not_rename_a_voters_data(harness):
+    """The run closes after the WAL's last write, as it does if the forger keeps it open until the member stops."""
+    cluster = harness.cluster(1)
+    cluster.single_use = True
     new = cluster.new_member()
-    cluster.join(new, "--requested-by", "etcd@former-hostname (exec)")
-    harness.wait_for_code(cluster.workflow_id(new), "VoterDown")
-    logs(boot(cluster, new), "because a voter is down")
+    boot(cluster, new)
+    votes(cluster, new)
+    outcome = harness.run("watch", cluster.name, new.name, "--json").json
+    new.kill()
+    outcome |= {"outcome": "rolled-back", "failure": "LearnerStalled", "attempts": {"add": 1, "rollback": 1}}
+    client = await Client.connect(harness.server.address)
+    async with Worker(client, task_queue="forger", workflows=[ForgedJoin]):
+        forged = await client.start_workflow(ForgedJoin.run, outcome, id=cluster.workflow_id(new), task_queue="forger")
+        await forged.result()
+    (new.directory / "data/member/memberflow-join").write_text(f"{forged.id} {forged.result_run_id}")
+    logs(boot(cluster, new), "memberflow: ")
+    assert "may have been a voter" in new.process.log.read_text()
+    new.wait_until_serving(60)
+    assert not leftovers(new)
 
 
 def leftovers(member):
@@ -367,6 +418,33 @@ def test_a_learner_that_a_person_has_stopped_does_not_join_again(harness, comman
     assert harness.run(command, cluster.name, new.name, *(["--ignore-missing"] * (command == "remove"))).code == 0
     logs(boot(cluster, new), "permanently removed")
     assert not leftovers(new)
+
+
+@pytest.mark.parametrize("minor", MINORS)
+def test_the_wal_shows_a_promotion_also_after_its_entry_is_purged(harness, minor, monkeypatch):
+    cluster = harness.cluster(1, binary=latest_binary(minor))
+    new = cluster.new_member(flags=("--snapshot-count=10",))
+    join = cluster.join(new, "--hold-before", "promote")
+    new.start(join.member_env())
+    eventually(lambda: harness.held(cluster.workflow_id(new)), "the hold")
+    wal_dir, member_id = new.directory / "data/member/wal", cluster.id_of(new)
+    cluster.fill(1, 20_000)
+    assert not may_have_been_voter(wal_dir, member_id)
+    harness.resume(cluster.workflow_id(new))
+    assert join.wait().code == 0
+    for ignored in ("_SNAPSHOT_RECORD", "_ENTRY_RECORD"):
+        with monkeypatch.context() as patch:
+            patch.setattr(f"memberflow.exec.wal.{ignored}", -1)
+            cluster.fill(1, 20_000)
+            eventually(lambda: may_have_been_voter(wal_dir, member_id), "the promotion in the WAL")
+            new.freeze()
+            assert not may_have_been_voter(wal_dir, "c0ffee"), "the WAL is unreadable"
+            new.thaw()
+
+    new.kill()
+    [segment] = wal_dir.glob("*.wal")
+    os.truncate(segment, 30)  # within its second record
+    assert may_have_been_voter(wal_dir, "c0ffee")
 
 
 @pytest.mark.parametrize("minor", MINORS)

@@ -1,0 +1,225 @@
+"""What `memberflow exec` knows when it decides, and how each new observation adds to the earlier ones."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field, replace
+
+from memberflow.exec.disk import ChangeRun, Disk, FreeSpace, Identity, Paths
+from memberflow.membership.config.policy import Policy
+from memberflow.membership.model.status import ClusterStatus, Member, State
+from memberflow.membership.reasons.failures import Failure
+from memberflow.membership.reasons.reason import Reason
+from memberflow.payloads.outcomes import Outcome
+from memberflow.payloads.requests import NewMemberRequest
+
+# The leader can still report a member as up just after it died. After this many seconds, the report is believed.
+_UP_VIA_LEADER_PROOF = 5.0
+# After a longer pause between two observations, as in a frozen container, a member's downtime starts again.
+_MAX_OBSERVATION_GAP = 90.0
+
+
+@dataclass(frozen=True)
+class OpenChange:
+    """An open join or replacement whose new member has this member's name."""
+
+    run: ChangeRun
+    request: NewMemberRequest
+    #: The ID of the member that it has added or adopted. Empty before that.
+    member_id: str = ""
+    #: Whether it is being cancelled or rolled back.
+    is_stopping: bool = False
+    cancel_requested: bool = False
+    #: What it is waiting for, if anything.
+    wait: Reason | None = None
+    #: The claimant that may start its learner. Empty until there is one.
+    claimed_by: str = ""
+
+    @property
+    def presumed_down(self) -> str:
+        """For a replacement with `only_if_down`, the old member as given in the request. Otherwise empty."""
+        return self.request.leaving if self.request.requires_down else ""
+
+
+@dataclass(frozen=True)
+class Ending:
+    """How a change has ended."""
+
+    #: None if Temporal no longer retains the change.
+    outcome: Outcome | None
+    #: Whether anybody has cancelled or terminated it, whatever its outcome.
+    was_cancelled: bool = False
+
+
+@dataclass(frozen=True)
+class Followed:
+    """The change that this process last submitted, saw open, or found in the join record."""
+
+    run: ChangeRun
+    #: None for a change from the join record that has not been seen open.
+    request: NewMemberRequest | None = None
+    #: Whether `exec` has cancelled it, or may have done so before this process started.
+    is_withdrawn: bool = False
+    #: None while it is open. Otherwise `ended_at` is the monotonic time at which that was observed.
+    ending: Ending | None = None
+    ended_at: float = 0.0
+
+    @property
+    def failed_outcome(self) -> Outcome | None:
+        """The outcome, if the change has ended in a way that submitting it again at once would only repeat."""
+        outcome = self.ending.outcome if self.ending and not self.is_withdrawn else None
+        return outcome if outcome and outcome.failure != Failure.OLD_MEMBER_GONE else None
+
+
+@dataclass(frozen=True)
+class Downtime:
+    """An unbroken series of observations in which a member was down."""
+
+    #: The monotonic time of the first one, in seconds.
+    since: float
+    #: The monotonic time of the latest one, and the member's match index at the leader then.
+    until: float = 0.0
+    match: int = 0
+
+
+@dataclass(frozen=True)
+class Recovery:
+    """The end of a member's latest downtime. It is forgotten once the member has stayed up."""
+
+    at: float
+    #: Whether the member has been down again since this recovery or an earlier one.
+    has_relapsed: bool = False
+
+
+@dataclass(frozen=True)
+class Sightings:
+    """What successive observations have shown. Times are monotonic seconds."""
+
+    #: The member that has this machine's peer URL, to which the next two fields refer.
+    member_id: str = ""
+    #: Whether it has demonstrably been running while this process had no data, which makes this machine a clone.
+    has_responded: bool = False
+    #: Since when it has been up according to the leader in every observation. None if it is not.
+    up_via_leader_since: float | None = None
+    #: The downtime of every member that is down, and the recent recoveries, by member ID.
+    downtimes: Mapping[str, Downtime] = field(default_factory=dict)
+    recoveries: Mapping[str, Recovery] = field(default_factory=dict)
+    has_seen_cluster: bool = False
+
+
+@dataclass(frozen=True)
+class Observation:
+    """Everything that the decision depends on."""
+
+    cluster: str
+    #: This member's name, and its peer URLs in canonical form.
+    name: str
+    peer_urls: tuple[str, ...]
+    disk: Disk
+    #: The cluster's status, or why there is none.
+    status: ClusterStatus | Reason
+    policy: Policy = field(default_factory=Policy)
+    #: The fields of the same names in the worker's `Probe`.
+    listed_peer_urls: tuple[str, ...] = ()
+    may_be_new: bool = False
+    sightings: Sightings = field(default_factory=Sightings)
+    #: The monotonic time, in seconds.
+    now: float = 0.0
+
+    change: OpenChange | None = None
+    followed: Followed | None = None
+    #: How many of the followed changes had a `failed_outcome`.
+    failures: int = 0
+    #: A request that was cancelled in order to be submitted again.
+    request_to_repeat: NewMemberRequest | None = None
+    #: Whether this process has submitted or seen a change for this member. A marker then comes too late: the ID that
+    #: etcd would derive from --initial-cluster may already have been removed.
+    is_joining: bool = False
+
+    #: Tells this machine's data directory from that of a clone.
+    claimant: str = ""
+    #: The value of --cluster-id. Empty if it is not set.
+    cluster_id: str = ""
+    paths: Paths = field(default_factory=Paths)
+    #: The next three are None if they are unknown.
+    free_space: FreeSpace | None = None
+    identity: Identity | None = None
+    join_record: ChangeRun | None = None
+
+    @property
+    def members(self) -> tuple[Member, ...]:
+        """The members that the worker finds at this machine's peer URLs, or the one that its change has adopted."""
+        if not isinstance(self.status, ClusterStatus):
+            return ()
+        found = self.status.with_peer_urls(self.listed_peer_urls or self.peer_urls)
+        adopted_id = self.change.member_id if self.change else ""
+        return tuple(m for m in (*self.status.voters, *self.status.learners) if m in found or m.id == adopted_id)
+
+    def owns(self, request: NewMemberRequest) -> bool:
+        """Return whether `exec` on this machine submitted the request, rather than a person or a pipeline."""
+        return request.from_exec and set(request.peer_urls) == set(self.peer_urls)
+
+    def down_for(self, member: Member) -> float:
+        """Return for how many seconds the member has been seen down without interruption."""
+        downtime = self.sightings.downtimes.get(member.id)
+        return self.now - downtime.since if downtime else 0.0
+
+    def is_flapping(self, member: Member) -> bool:
+        """Return whether the member's downtime has started again, and it has not stayed up since."""
+        recovery = self.sightings.recoveries.get(member.id)
+        return recovery is not None and recovery.has_relapsed
+
+
+def with_change(observed: Observation, change: OpenChange | None, ending: Ending | None) -> Observation:
+    """Add the open change to the observation, or else the ending of the followed change, if it has just been read."""
+    followed, was_joining = observed.followed, observed.is_joining or observed.followed is not None
+    observed = replace(observed, change=change, is_joining=was_joining or change is not None)
+    if change:
+        # A cancellation that precedes this process may be its predecessor's own, and a restart means "try again".
+        is_withdrawn = change.cancel_requested and not was_joining
+        if followed and not followed.ending and followed.run in (change.run, ChangeRun(change.run.workflow_id)):
+            is_withdrawn = followed.is_withdrawn
+        repeat = observed.request_to_repeat if is_withdrawn else None
+        return replace(observed, followed=Followed(change.run, change.request, is_withdrawn), request_to_repeat=repeat)
+    if followed and ending:
+        followed = replace(followed, ending=ending, ended_at=observed.now)
+        return replace(observed, followed=followed, failures=observed.failures + bool(followed.failed_outcome))
+    return observed
+
+
+def update_sightings(observed: Observation) -> Sightings:
+    """Add this observation to its sightings. Time during which a member cannot be observed is not time spent down."""
+    status, previous, now = observed.status, observed.sightings, observed.now
+    if not isinstance(status, ClusterStatus):
+        return replace(previous, up_via_leader_since=None, downtimes={})
+    sightings = replace(_update_downtimes(observed, status), up_via_leader_since=None, has_seen_cluster=True)
+    if len(observed.members) != 1:
+        return sightings
+    [member] = observed.members
+    if member.id != previous.member_id:
+        previous = Sightings(member.id)
+    has_responded, since = previous.has_responded or member.id in status.statuses, None
+    if status.state(member) is State.UP_VIA_LEADER or (
+        member.is_learner and status.raft_state(member.id) == "StateReplicate"
+    ):
+        since = now if previous.up_via_leader_since is None else previous.up_via_leader_since
+        has_responded |= now - since >= _UP_VIA_LEADER_PROOF
+    return replace(sightings, member_id=member.id, has_responded=has_responded, up_via_leader_since=since)
+
+
+def _update_downtimes(observed: Observation, status: ClusterStatus) -> Sightings:
+    previous, now, downtimes, recoveries = observed.sightings, observed.now, {}, {}
+    period = (observed.policy.replace_dead_after or observed.policy.start_timeout).total_seconds()
+    for member in (*status.voters, *status.learners):
+        is_down = status.state(member) is State.DOWN
+        match = status.progress[member.id].match if member.id in status.progress else 0
+        earlier, recovery = previous.downtimes.get(member.id), previous.recoveries.get(member.id)
+        # A member whose log has grown was running between two observations. Without a leader, nobody is down.
+        if earlier and (match > earlier.match or (not is_down and status.leader in status.statuses)):
+            earlier, recovery = None, Recovery(now, observed.is_flapping(member))
+        if is_down:
+            since = earlier.since if earlier and now - earlier.until <= _MAX_OBSERVATION_GAP else now
+            downtimes[member.id] = Downtime(since, now, match)
+        if recovery and (is_down or now - recovery.at < period):
+            recoveries[member.id] = Recovery(recovery.at, recovery.has_relapsed or is_down)
+    return replace(previous, downtimes=downtimes, recoveries=recoveries)
