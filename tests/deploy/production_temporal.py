@@ -98,7 +98,8 @@ class ProductionTemporal:
         (self._folder / "bin").mkdir()
         (self._folder / "bin" / "temporal").symlink_to(temporal_cli())
         curl = self._folder / "bin" / "curl"
-        curl.write_text(f"#!/bin/sh\nexec cat {release()}\n")
+        archive = f"temporal_{VERSION}_linux_amd64.tar.gz"
+        curl.write_text(f"#!/bin/sh\nln -s {release()} {archive} && sha256sum {archive} >checksums.txt\n")
         curl.chmod(0o755)
         self._run("sh", "-ec", self._localize(DOWNLOAD))
         self._run("sh", "-ec", self._localize(DATABASES))
