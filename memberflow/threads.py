@@ -22,6 +22,7 @@ def in_background(function: Callable[[], T], name: str) -> Future[T]:
             del future  # the traceback references this frame, and the cycle would keep a socket open
 
     future: Future[T] = Future()
+    future.set_running_or_notify_cancel()  # a thread cannot be cancelled
     # Copying the context propagates the activity's trace to the thread.
     Thread(target=contextvars.copy_context().run, args=(run, future), daemon=True, name=name).start()
     return future

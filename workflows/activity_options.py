@@ -45,19 +45,12 @@ WAIT_FOR_WORKFLOW = workflow.ActivityConfig(
 CONFIG_READ = workflow.ActivityConfig(
     start_to_close_timeout=timedelta(minutes=1), heartbeat_timeout=timedelta(seconds=10), retry_policy=_RETRY_FOREVER
 )
-#: A status check for an interactive command. It fails fast if there is no worker or the cluster is unreachable.
+#: A status check for an interactive command. It fails fast if there is no worker or the cluster is unreachable. A
+#: new worker needs about 16 s if it is 400 ms from the members and one of them is frozen.
 INSPECTION = workflow.ActivityConfig(
-    start_to_close_timeout=timedelta(seconds=14),
-    schedule_to_close_timeout=timedelta(seconds=16),
+    start_to_close_timeout=timedelta(seconds=24),
+    schedule_to_close_timeout=timedelta(seconds=26),
     schedule_to_start_timeout=timedelta(seconds=6),
     heartbeat_timeout=timedelta(seconds=5),
     retry_policy=RetryPolicy(maximum_attempts=2),
-)
-#: Like INSPECTION, with time for the preflight to repeat its status check three seconds later.
-DRY_RUN = workflow.ActivityConfig(
-    **{
-        **INSPECTION,
-        "start_to_close_timeout": timedelta(seconds=24),
-        "schedule_to_close_timeout": timedelta(seconds=26),
-    }
 )

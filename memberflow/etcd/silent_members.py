@@ -7,16 +7,16 @@ needs positive evidence. If a request here fails, the member's state stays unkno
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection
+from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
 from math import inf
 from typing import Any
 
 from memberflow.etcd import parsing
-from memberflow.etcd.rpc import Page
+from memberflow.etcd.rpc import PAGE_TIMEOUT, Page
 from memberflow.etcd.scheduler import Scheduler
-from memberflow.etcd.status_check import LOCAL_LIST_REQUEST, STATUS_REQUEST, ReadFunction, successful
+from memberflow.etcd.status_check import LOCAL_LIST_REQUEST, STATUS_REQUEST, ReadFunction, StatusCheck, successful
 from memberflow.membership.model.status import ClusterStatus, Member, RaftProgress, State
 from memberflow.membership.reasons.errors import MemberflowError
 from memberflow.membership.reasons.etcd_errors import Kind, has_kind
@@ -47,15 +47,16 @@ class Blocked:
 
 
 def find_blocked(
-    read: ReadFunction, page: PageFunction, scheduler: Scheduler, urls: Collection[str], cluster_id: int
+    read: ReadFunction, page: PageFunction, scheduler: Scheduler, check: StatusCheck
 ) -> tuple[dict[str, Blocked], bool]:
     """
     Probe the URLs at which `Status` has just timed out.
 
     Return the members with a blocked database by ID, and whether `Status` has succeeded anywhere this time. During a
     defragmentation, or if the database hangs (etcd#15477), a member serves its local member list and `/metrics` at
-    once, but not `Status` (verified on 3.5 to 3.7).
+    once, but not `Status` (verified on 3.5 to 3.7). A response counts only for the member that its URL belongs to.
     """
+    urls = check.timed_out_urls
     if not urls:
         return {}, False
     requests: list[Callable[[], Any]] = [
@@ -64,12 +65,16 @@ def find_blocked(
         *(partial(page, url, "/metrics", BLOCKED_PROBE_TIMEOUT) for url in urls),
     ]
     statuses, lists, *pages = scheduler.gather(requests)
-    lists = successful(parsing.reject_other_clusters(lists, cluster_id))
+    lists = successful(parsing.reject_other_clusters(lists, check.cluster_id))
     blocked = {}
-    for url, (metrics, _) in zip(urls, pages, strict=True):
-        member_id = parsing.hex_id(lists[url].header.member_id) if url in lists else parsing.read_local_id(metrics)
-        if member_id and has_kind(statuses[url], Kind.DeadlineExceeded):
-            blocked[member_id] = Blocked(url, parsing.read_is_defragmenting(metrics))
+    for url, metrics in zip(urls, pages, strict=True):
+        local_id = parsing.read_local_id(metrics.body)
+        member_id = parsing.hex_id(lists[url].header.member_id) if url in lists else local_id
+        if check.speaks_for(url, member_id) and has_kind(statuses[url], Kind.DeadlineExceeded):
+            # A distant member needs longer for a page than the probe allows.
+            body = page(url, "/metrics", PAGE_TIMEOUT).body if metrics.timed_out else metrics.body
+            is_own = parsing.read_local_id(body) in ("", member_id)  # a load balancer may have picked another member
+            blocked[member_id] = Blocked(url, parsing.read_is_defragmenting(body) if is_own else None)
     return blocked, bool(successful(statuses))
 
 

@@ -11,7 +11,7 @@ from __future__ import annotations
 import argparse
 import socket
 import sys
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -65,7 +65,7 @@ class Relay(grpc.GenericRpcHandler):
         return grpc.unary_unary_rpc_method_handler(partial(self.handle_unary, path))
 
     def allows_http(self, head: bytes) -> bool:
-        """Return whether to forward a plain HTTP connection, given the first bytes of its request."""
+        """Return whether to forward a plain HTTP request, given its first bytes."""
         return True
 
     def handle_unary(self, path: str, request: bytes, context: Any) -> bytes:
@@ -154,7 +154,7 @@ class _Listener(ThreadingTCPServer):
 
 
 class _ConnectionHandler(BaseRequestHandler):
-    """Handles one connection. HTTP/2 starts with `PRI`; anything else is treated as a single plain HTTP request."""
+    """Handles one connection. HTTP/2 starts with `PRI`; anything else is treated as plain HTTP."""
 
     server: _Listener
     request: socket.socket
@@ -165,12 +165,14 @@ class _ConnectionHandler(BaseRequestHandler):
         self.server.open_sockets.add(client)
         try:
             is_grpc = client.recv(3, socket.MSG_PEEK | socket.MSG_WAITALL) == b"PRI"
-            if not is_grpc and not relay.allows_http(client.recv(4096, socket.MSG_PEEK)):
-                return
+
+            def is_allowed(data: bytes) -> bool:
+                return is_grpc or not data.startswith(b"GET ") or relay.allows_http(data)
+
             with socket.create_connection(
                 ("127.0.0.1", self.server.grpc_port if is_grpc else relay.upstream)
             ) as backend:
-                Thread(target=_copy, args=(client, backend), daemon=True).start()
+                Thread(target=_copy, args=(client, backend, is_allowed), daemon=True).start()
                 _copy(backend, client)
         except OSError:
             return
@@ -178,9 +180,9 @@ class _ConnectionHandler(BaseRequestHandler):
             self.server.open_sockets.discard(client)
 
 
-def _copy(source: socket.socket, target: socket.socket) -> None:
+def _copy(source: socket.socket, target: socket.socket, is_allowed: Callable[[bytes], bool] = bool) -> None:
     with suppress(OSError):
-        while data := source.recv(65536):
+        while (data := source.recv(65536)) and is_allowed(data):
             target.sendall(data)
     with suppress(OSError):
         target.shutdown(socket.SHUT_WR)

@@ -6,7 +6,7 @@ from pathlib import Path
 
 from stub_members import client
 
-from memberflow.etcd import connection, rpc
+from memberflow.etcd import connection, http_client, rpc
 from memberflow.etcd.client import EtcdClient
 from memberflow.membership.etcd import ConnectionConfig
 from support.harness.command import eventually
@@ -24,12 +24,20 @@ def test_idle_connection_is_closed(single, monkeypatch):
     """The next status check reconnects."""
     options = {**dict(connection._OPTIONS), "grpc.client_idle_timeout_ms": 3000}
     monkeypatch.setattr(connection, "_OPTIONS", tuple(options.items()))
+    monkeypatch.setattr(http_client, "KEEPALIVE_TIMEOUT", 3)
     monkeypatch.setattr(rpc, "IDLE_TIMEOUT", 3)
     with client(single.client_url) as etcd:
         for _ in range(3):
             assert etcd.check_status().progress
             assert connection_count(single)
             eventually(lambda: not connection_count(single), "the connection to be closed")
+
+
+def test_pages_share_a_connection(single):
+    with client(single.client_url) as etcd:
+        for _ in range(3):
+            assert etcd.with_peer_connectivity(etcd.check_status()).connectivity.uptimes
+        assert connection_count(single) == 2  # the other one is gRPC's
 
 
 def test_discarded_client_closes_its_connections(single):

@@ -12,6 +12,7 @@ from memberflow.membership.reasons.commands import format_command
 from memberflow.membership.reasons.failures import Failure, runbook_link
 from memberflow.membership.reasons.lists import join_words
 
+LATENCY_LIMIT = "the round trip from the worker must not exceed 0.4 s"
 FREE_SPACE_HINT = (
     "compact and defragment the database, or raise the voters' --quota-backend-bytes. Then run `etcdctl alarm disarm`, "
     "and the same command again"
@@ -194,6 +195,21 @@ def hint_for_unreachable_voters(status: ClusterStatus, voters: Collection[Member
     if names := ", ".join(m.name or m.id for m in voters if not _describe_backlog(status, m)):
         hints.append(f"add a reachable client URL for {names} to `endpoints` in the clusters file")
     return "; ".join(hints)
+
+
+def describe_missing_metrics(status: ClusterStatus, members: Collection[Member]) -> str:
+    """Return why these members' `/metrics` could not be read."""
+    slow = join_words(m.name or m.id for m in members if m.id in status.page_timeouts)
+    others = join_words(m.name or m.id for m in members if m.id not in status.page_timeouts)
+    causes = (slow and f"timed out at {slow}", others and f"is unavailable at the client URL of {others}")
+    return f"`/metrics` {', and '.join(filter(None, causes))}"
+
+
+def hint_for_missing_progress(status: ClusterStatus) -> str:
+    """Return the hint for a leader whose `/debug/vars` could not be read."""
+    if status.leader in status.page_timeouts:
+        return f"find out why the leader's `/debug/vars` timed out ({LATENCY_LIMIT})"
+    return "give this worker access to `/debug/vars` at the leader's client URL"
 
 
 def format_voter_count(count: int) -> str:

@@ -148,7 +148,7 @@ class Relay(relay.Relay):
         return response
 
     def allows_http(self, head: bytes) -> bool:
-        """Record a plain HTTP request and return whether to forward it. Every request has its own connection."""
+        """Record a plain HTTP request and return whether to forward it."""
         method = b" ".join(head.split(b" ", 2)[:2]).decode(errors="replace")
         fault = self.next_fault(method)
         record = RecordedRequest(method, fault=fault.kind if fault else "", forwarded=not fault)

@@ -98,7 +98,9 @@ class Simulation:
         if path not in pages or self.world.lacks(pages[path][0]):
             return Page()
         body = self._exchange(url, path, timeout, pages[path][1])
-        return Page() if isinstance(body, Kind) else Page(body.encode(), "Thu, 01 Jan 2026 00:00:00 GMT")
+        if isinstance(body, Kind):
+            return Page(timed_out=body is Kind.DeadlineExceeded)
+        return Page(body.encode(), "Thu, 01 Jan 2026 00:00:00 GMT")
 
     def resolve_again(self, urls: Iterable[str]) -> list[str]:
         return []
