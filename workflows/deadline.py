@@ -16,11 +16,12 @@ class Deadline:
         self._timeout = timeout
         self._summary = summary
         self._timer: asyncio.Task[None] | None = None
-        self._expires_at = 0.0
+        #: The workflow time at which the timer fires.
+        self.expires_at = 0.0
 
     def start(self, seconds: float) -> None:
         """Start the timer."""
-        self._expires_at = workflow.time() + seconds
+        self.expires_at = workflow.time() + seconds
         self._timer = asyncio.create_task(self._expire_after(seconds))
 
     def stop(self) -> None:
@@ -31,7 +32,7 @@ class Deadline:
     @contextmanager
     def suspended(self) -> Iterator[None]:
         """Exclude the time spent in this block from the deadline."""
-        remaining = self._expires_at - workflow.time()
+        remaining = self.expires_at - workflow.time()
         self.stop()
         yield
         self.start(remaining)

@@ -13,6 +13,7 @@ from memberflow.client.change_status import ChangeStatus, outcome_so_far, read_m
 from memberflow.client.errors import FAILED, UNAVAILABLE, USAGE, CommandError
 from memberflow.client.new_member import check_member_env, member_env_source
 from memberflow.local.files import write_atomically
+from memberflow.membership.diagnosis.startup import describe_variables
 from memberflow.membership.model.member_env import MemberEnv
 from memberflow.payloads.ids import parse_change_id
 from memberflow.payloads.outcomes import Outcome
@@ -59,7 +60,7 @@ class MemberEnvWriter:
         flags = "".join(f" It also needs `{flag}`." for flag in _required_flags(change))
         if name in self.written:
             return f"Wrote {self.files[name]}. Start etcd on the new machine with these variables.{flags}"
-        return f"Start etcd on the new machine with the variables from `memberflow env {cluster} {name}`.{flags}"
+        return f"Start etcd on the new machine with {describe_variables(cluster, name)}.{flags}"
 
     async def _refresh_file(self, client: Client, change: ChangeStatus) -> None:
         cluster, _, name = parse_change_id(change.run.workflow_id)
@@ -87,10 +88,11 @@ class MemberEnvWriter:
         """Return the `added` outcome, for a caller that waits only until the member can be started."""
         change = self._source or status
         cluster = parse_change_id(change.run.workflow_id)[0]
-        source = self.files.get(name, f"`memberflow env {cluster} {name}`")
+        variables = describe_variables(cluster, name, self.files.get(name))
+        deadline = f" by {change.start_deadline.format_time()}" if change.start_deadline else ""
         flags = "".join(f" and `{flag}`" for flag in _required_flags(change))
         hint = (
-            f"start etcd on the new machine with the variables from {source}{flags}, then watch the change: "
+            f"start etcd on the new machine{deadline} with {variables}{flags}, then watch the change: "
             f"`memberflow watch {cluster} {name}`"
         )
         return outcome_so_far(change, "added").model_copy(update={"hint": hint, "reason": None, "wait_code": None})

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Collection
 from contextlib import aclosing, suppress
+from dataclasses import replace
 from datetime import timedelta
 from pathlib import Path
 from typing import Any
@@ -15,9 +16,11 @@ from memberflow.cli.app import StartState, invocation
 from memberflow.cli.command_line import command_line_text, keep_options
 from memberflow.cli.member_env import MemberEnvWriter
 from memberflow.cli.progress import ProgressDisplay, describe_progress
-from memberflow.cli.session import connect_with_worker
+from memberflow.cli.session import connect_with_worker, print_workflow_link
 from memberflow.cli.terminal import (
+    MAX_WAIT_WIDTH,
     format_seconds,
+    output_mode,
     pluralize,
     print_hint,
     print_stderr,
@@ -26,12 +29,15 @@ from memberflow.cli.terminal import (
     spinner,
 )
 from memberflow.client.change_status import ChangeStatus, outcome_so_far, read_change_status
+from memberflow.client.cli_options import CliOptions
 from memberflow.client.errors import DONE, STILL_RUNNING, UNAVAILABLE, USAGE, CommandError
 from memberflow.client.follow import TemporalUnavailable, follow
 from memberflow.client.new_member import check_existing_voter
 from memberflow.client.outcomes import exit_code
 from memberflow.client.runs import Handle
 from memberflow.client.start import start
+from memberflow.membership.reasons.commands import format_command
+from memberflow.membership.reasons.failures import TIMEOUTS
 from memberflow.payloads.apply import ApplyRequest
 from memberflow.payloads.ids import describe_change, parse_change_id
 from memberflow.payloads.outcomes import SUCCESSES, Outcome
@@ -76,6 +82,7 @@ async def run_change(
         no_wait=no_wait,
         until_added=request.subject if until else None,
         timeout=timeout,
+        cli_options=CliOptions("added" if until else None, str(env_file) if env_file else None),
     )
 
 
@@ -88,6 +95,7 @@ async def start_and_follow(
     no_wait: bool = False,
     until_added: str | None = None,
     timeout: timedelta | None = None,
+    cli_options: CliOptions | None = None,
 ) -> int:
     """
     Start the change or attach to it, follow it, print the result, and return the exit code.
@@ -98,10 +106,12 @@ async def start_and_follow(
     client, settings = connection
     invocation.start_state = StartState.IN_DOUBT
     async with spinner("Submitting the request"):
-        handle, attached = await start(client, settings, request)
+        handle, attached = await start(client, settings, request, cli_options)
     env_writer.is_attached = attached
     if no_wait:
-        outcome = _pending_outcome(await read_change_status(client, handle))
+        started = await read_change_status(client, handle)
+        print_workflow_link(started.run)
+        outcome = _pending_outcome(started)
         if isinstance(request, ReplaceRequest) and not outcome.old_member:  # no worker has reported it yet
             outcome = outcome.model_copy(update={"old_member": request.old})
         return print_outcome(outcome, DONE)
@@ -109,7 +119,7 @@ async def start_and_follow(
     def is_added(status: ChangeStatus) -> bool:
         return until_added is not None and not status.end and env_writer.is_added(status, until_added)
 
-    display = ProgressDisplay(from_start=not attached)
+    display = ProgressDisplay(from_start=not attached, env_files=env_writer.files)
     status = await follow_on_terminal(
         client, handle, display, timeout=timeout, on_status=env_writer.update, stop_when=is_added
     )
@@ -120,6 +130,11 @@ async def start_and_follow(
         if (file := env_writer.files.get(end.member)) and end.outcome in SUCCESSES and not file.exists():
             await check_existing_voter(client, settings, end.cluster, end.member, end.member_id or "")
         env_writer.warn_unwritten()
+    if status and status.end and status.end.failure in TIMEOUTS and isinstance(request, ApplyRequest):
+        end = status.end.model_copy(update={"hint": f"{status.end.hint}: `{attach_command}`"})
+        status = replace(status, end=end)
+    elif status:
+        status = replace(status, cli_options=cli_options or status.cli_options)
     has_unwritten_files = env_writer.files.keys() - env_writer.written.keys()
     return print_result(status, attach_command if has_unwritten_files else None, omit=display.printed_warnings)
 
@@ -146,6 +161,8 @@ async def follow_on_terminal(
                 if isinstance(status, TemporalUnavailable):
                     progress.show(status)
                     continue
+                if last is None:
+                    print_workflow_link(status.run)
                 if last and last.current_change:
                     await _show_if_finished(client, progress, last.current_change, status.current_change)
                 last = status
@@ -181,9 +198,22 @@ def print_result(
         message = "Temporal did not respond before the timeout"
         raise CommandError(UNAVAILABLE, message, "the change continues; run the same command again to attach to it")
     if status.end:
-        return print_outcome(status.end, exit_code(status.end), omit=omit)
-    headline = f"{stopped_because}\n{describe_progress(status)}"
-    return print_outcome(_pending_outcome(status, attach_command), STILL_RUNNING, headline, omit=omit)
+        return print_outcome(_with_cli_options(status.end, status.cli_options), exit_code(status.end), omit=omit)
+    change, progress = status.current_change or status, describe_progress(status)
+    if describe_progress(change).detail in omit:
+        progress = replace(describe_progress(change), detail=None)
+    outcome = _pending_outcome(status, attach_command)
+    if output_mode.is_json and (advice := change.wait_hint()):  # in text, the progress display has printed it
+        outcome = outcome.model_copy(update={"hint": f"{advice}\nThen {outcome.hint}"})
+    return print_outcome(outcome, STILL_RUNNING, f"{stopped_because}\n{progress}", omit=omit)
+
+
+def _with_cli_options(outcome: Outcome, options: CliOptions) -> Outcome:
+    """Complete the command at the end of a timeout's hint with the options that its worker does not know about."""
+    if outcome.failure not in TIMEOUTS or not (outcome.hint or "").endswith("`"):
+        return outcome
+    words = format_command(until=options.until, env_file=options.env_file).removeprefix("memberflow")
+    return outcome.model_copy(update={"hint": f"{(outcome.hint or '')[:-1]}{words}`"})
 
 
 def _pending_outcome(status: ChangeStatus, attach_command: str | None = None) -> Outcome:
@@ -203,7 +233,8 @@ def print_outcome(outcome: Outcome, code: int, headline: str | None = None, *, o
     if print_structured(outcome_to_json(outcome), names=[outcome.workflow_id]):
         return code
     write = print_stdout if code == DONE else print_stderr
-    write(headline or format_outcome(outcome))
+    is_wait = code == STILL_RUNNING or outcome.failure in TIMEOUTS
+    write(headline or format_outcome(outcome), 0, MAX_WAIT_WIDTH if is_wait else 0)
     if outcome.changes and outcome.outcome != "applied":
         write("Completed changes:")
     for change in outcome.changes:

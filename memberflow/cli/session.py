@@ -6,13 +6,15 @@ from dataclasses import dataclass
 from os.path import realpath
 from socket import gethostname
 from typing import TYPE_CHECKING
+from urllib.parse import quote
 
-from memberflow.cli.terminal import print_stderr, spinner
+from memberflow.cli.terminal import output_mode, print_stderr, spinner
 from memberflow.client.errors import USAGE, CommandError
 
 if TYPE_CHECKING:
     from temporalio.client import Client
 
+    from memberflow.client.runs import Run
     from memberflow.local.background import SupervisorConnection
     from memberflow.settings import Settings
 
@@ -72,6 +74,21 @@ def describe_ui_address(background: SupervisorConnection, page: str = "") -> str
     return (
         f"Temporal UI (private to your user): {url}{page}\nTo open it from another machine, first run {tunnel} there."
     )
+
+
+def workflow_page(workflow_id: str, run_id: str) -> str:
+    """Return the path of a run's page in the local Temporal UI."""
+    return f"/namespaces/default/workflows/{quote(workflow_id, safe=':')}/{run_id}/history"
+
+
+def print_workflow_link(run: Run) -> None:
+    """
+    Print the link to a change in the Temporal UI, whose address is known only for the local dev server.
+
+    The host name grants access to that UI, so it is left out with --json, whose output ends up in logs and bug reports.
+    """
+    if local_temporal.background and not output_mode.is_json:
+        print_stderr(f"Temporal UI: {local_temporal.background.info['ui']}{workflow_page(run.workflow_id, run.run_id)}")
 
 
 async def connect_to_temporal() -> tuple[Client, Settings]:

@@ -77,6 +77,8 @@ class Outcome(BaseModel):
     warning_codes: tuple[str, ...] = ()
     #: The reason code of the wait that `reason` describes, while the change is still running. Otherwise null.
     wait_code: str | None = None
+    #: By when the new member has to start, in ISO 8601, while the change is waiting for that. Otherwise null.
+    start_deadline: str | None = None
     #: The name of the member that is removed or replaced, or its ID if it has no name. Null for a join.
     old_member: str | None = None
     #: How many voters can fail without losing quorum, as of the last status check. Null if there was no status check.

@@ -16,6 +16,7 @@ from memberflow.membership.config.strict_model import StrictModel
 from memberflow.membership.model.requested_change import RequestedChange
 from memberflow.membership.model.verdicts import Check
 from memberflow.membership.names import MAX_PEER_URLS, MemberName, Name, PeerUrl
+from memberflow.membership.reasons.commands import format_command
 from memberflow.payloads.force_help import FORCE_HELP
 from memberflow.payloads.ids import Operation, change_id
 
@@ -87,6 +88,14 @@ class ChangeRequest(Request):
     @property
     def workflow_id(self) -> str:
         return change_id(self.cluster, self.operation, self.subject)
+
+    @property
+    def command(self) -> str:
+        """The command line that makes this request. Each field that is no argument has an option of the same name."""
+        values = {name: getattr(self, name) for name in type(self).model_fields if name != "requested_by"}
+        arguments = [values.pop(name, "") for name in ("cluster", "member", "old", "name")]
+        options = {name: value for name, value in values.items() if value != type(self).model_fields[name].default}
+        return format_command(self.operation, *arguments, peer_url=options.pop("peer_urls", ()), **options)
 
 
 class NewMemberRequest(ChangeRequest):

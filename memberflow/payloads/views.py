@@ -3,13 +3,18 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, field
+from datetime import UTC, datetime, timedelta, tzinfo
 from typing import Literal
 
+from memberflow.membership.config.duration import format_duration
 from memberflow.membership.model.status import SyncProgress
+from memberflow.membership.reasons.codes import Code
 from memberflow.membership.reasons.escaping import escape_markdown
 from memberflow.membership.reasons.failures import runbook_link
 from memberflow.membership.reasons.reason import Reason
+from memberflow.payloads.ids import APPLY
 from memberflow.payloads.outcomes import Outcome
+from memberflow.payloads.step_list import Step, StepList
 
 Stage = Literal[
     "preflight",
@@ -28,6 +33,34 @@ Stage = Literal[
 ]
 
 
+_LOCK_WAITS = {Code.QUEUED, Code.LOCK_GRACE_PERIOD, Code.PAUSED}
+# A deadline that is further away than this many seconds is shown with its date.
+_MAX_TIMEOUT_WITHOUT_DATE = 12 * 3600
+
+
+@dataclass(frozen=True)
+class StartDeadline:
+    """When a change stops waiting for its new member to start. Time without a worker can postpone that."""
+
+    #: A Unix time, on the Temporal server's clock.
+    at: float
+    #: The policy key that sets the deadline, and its value in seconds.
+    key: str
+    timeout: float
+
+    def format_time(self, zone: tzinfo | None = None) -> str:
+        """Return the time of day, such as "14:05:09 UTC", in `zone` or else in this machine's time zone."""
+        date = "%Y-%m-%d " if self.timeout > _MAX_TIMEOUT_WITHOUT_DATE else ""
+        return datetime.fromtimestamp(self.at, UTC).astimezone(zone).strftime(f"{date}%H:%M:%S %Z")
+
+    def isoformat(self) -> str:
+        return datetime.fromtimestamp(self.at, UTC).isoformat(timespec="seconds")
+
+    def describe(self, zone: tzinfo | None = None) -> str:
+        """Return a phrase such as "until 14:05:09 UTC (start_timeout is 10m)"."""
+        return f"until {self.format_time(zone)} ({self.key} is {format_duration(timedelta(seconds=self.timeout))})"
+
+
 @dataclass(frozen=True)
 class ChangeView:
     """The current state of a change, as returned by the `progress` query."""
@@ -36,12 +69,14 @@ class ChangeView:
     summary: str
     stage: Stage
     operation: str = ""
-    #: The stages that the change goes through if it succeeds.
-    stages: tuple[Stage, ...] = ()
+    #: The member in the workflow ID. Empty for an apply.
+    member: str = ""
     #: What the change is waiting for. Empty if it is not waiting.
     waiting_for: str = ""
     #: The `Code` of that wait. Empty if the change is not waiting.
     wait_code: str = ""
+    #: By when the new member has to start. None outside the sync stage.
+    start_deadline: StartDeadline | None = None
     #: The name of the member being removed, or its ID if it has no name. Empty for a join, and before the preflight.
     old_member: str = ""
     #: Whether a replacement removes the old member before it adds the new one.
@@ -69,45 +104,75 @@ class ChangeView:
     #: The outcome. None while the change is running.
     end: Outcome | None = None
 
+    def current_step(self, progress: SyncProgress | None, wait_code: str) -> Step | None:
+        """
+        Return the step in progress. None if the change has ended, or if this version does not know its stage.
+
+        The arguments are passed in because a heartbeat has more recent values than the view.
+        """
+        has_started = progress is not None and progress.phase not in ("not started", "unknown")
+        return {
+            "preflight": Step.PREFLIGHT,
+            "lock": Step.LOCK if wait_code in _LOCK_WAITS else Step.PREFLIGHT,
+            "add": Step.ADD,
+            "sync": Step.SYNC if has_started or "promote" in self.seconds else Step.START,
+            "promote": Step.PROMOTE,
+            "verify-promotion": Step.PROMOTE if "promote" in self.seconds else Step.VERIFY_VOTER,
+            "move-leader": Step.MOVE_LEADER,
+            "remove": Step.REMOVE,
+            "verify-removal": Step.REMOVE,
+            "rollback": Step.ROLLBACK,
+        }.get(self.stage)
+
 
 def render_details(view: ChangeView) -> str:
     """
     Render a change as Markdown for the User Metadata tab of the Temporal UI. Untrusted text is escaped.
 
-    The stages are a list rather than a table, because the UI renders table columns with no space between them.
+    The steps are a list rather than a table, because the UI renders table columns with no space between them.
     """
-    lines = [f"### {escape_markdown(view.summary)}", "", *_render_stages(view)]
+    lines = [f"### {escape_markdown(view.summary)}"]
+    if view.operation != APPLY:
+        lines += ["", *_render_steps(view)]
     if view.changes:
         lines += ["", "**Completed changes:**", *(f"- {escape_markdown(change)}" for change in view.changes)]
     if view.end:
         lines += _render_outcome(view.end)
     if view.waiting_for:
         lines += ["", f"**Waiting for:** {_with_code(view.waiting_for, view.wait_code)}"]
+    if view.progress and view.progress.hint:
+        first, *others = map(escape_markdown, view.progress.hint.splitlines())
+        lines += ["", f"**Next:** {first}", *(f"- {line}" for line in others)]
     if view.progress and (sync_progress := _describe_sync_progress(view.progress)):
         lines += ["", f"**Sync:** {sync_progress} (see *Pending Activities* for live progress)"]
     if view.member_id:
         lines += ["", f"**Member ID:** {view.member_id}"]
     if view.attempts:
         lines += ["", "**Requests sent:** " + ", ".join(f"{step} {count}" for step, count in view.attempts.items())]
+    if view.seconds:
+        lines += ["", "**Durations:** " + ", ".join(f"{stage} {took:.1f}s" for stage, took in view.seconds.items())]
     if view.warnings:
         lines += ["", "**Warnings:**", *(f"- {_render_warning(warning)}" for warning in view.warnings)]
     return "\n".join(lines)
 
 
-def _render_stages(view: ChangeView) -> list[str]:
-    """List the expected stages, followed by any others that have run, such as a rollback."""
-    current = f"- **{view.stage}: in progress**"
-    lines = []
-    for stage in view.stages:
-        if stage == view.stage:
-            lines.append(current)
-        elif stage in view.seconds:
-            lines.append(f"- {stage}: done in {view.seconds[stage]:.1f}s")
-        else:
-            lines.append(f"- {stage}")
-    lines += [f"- {stage}: took {seconds:.1f}s" for stage, seconds in view.seconds.items() if stage not in view.stages]
-    if view.stage not in view.stages and view.stage != "ended":
-        lines.append(current)
+def _render_steps(view: ChangeView) -> list[str]:
+    """List the steps that have run, the current one, and those that are still ahead."""
+    step_list = StepList(view.operation, view.member, view.old_member or None, view.remove_first)
+    current = view.current_step(view.progress, view.wait_code)
+    past = step_list.before(current, view.seconds)
+    states = dict.fromkeys(past, "done")
+    if current is Step.ROLLBACK or (view.end and view.end.failure):
+        states.update((step, "stopped") for step in [step for step in past if step is not Step.ROLLBACK][-1:])
+    if view.end and view.end.outcome not in ("rolled-back", "cancelled") and Step.ROLLBACK in past:
+        states[Step.ROLLBACK] = "ended"  # the outcome says whether the learner is gone
+    lines = [f"- {escape_markdown(step_list.title(step))}: {state}" for step, state in states.items()]
+    if current:
+        state = view.start_deadline.describe(UTC) if current is Step.START and view.start_deadline else "in progress"
+        lines.append(f"- **{escape_markdown(step_list.title(current))}: {state}**")
+    if current and current is not Step.ROLLBACK:
+        ahead = step_list.steps[step_list.steps.index(current) + 1 :]
+        lines += [f"- {escape_markdown(step_list.title(step))}" for step in ahead if step in step_list.numbered]
     return lines
 
 

@@ -17,9 +17,11 @@ PAGES = "".join((ROOT / page).read_text() for page in ("README.md", "docs/client
 DEV_SERVER_NOTICE = "Starting a local Temporal dev server and a worker. They stop when idle."
 # The lines of a transcript that go to stderr. All others go to stdout.
 STDERR_LINE = re.compile(
-    rf"^(?:{re.escape(DEV_SERVER_NOTICE)}|Running preflight checks|\[\d/\d\] .*| {{6}}.*)\n", re.MULTILINE
+    rf"^(?:{re.escape(DEV_SERVER_NOTICE)}|Temporal UI: .*|Running preflight checks|\[\d/\d\] .*| {{6}}.*)\n",
+    re.MULTILINE,
 )
-DURATION = re.compile(r"\(\d+\.\ds\)")
+# Durations, deadlines, and the link to a change.
+VARIABLE = re.compile(r"\(\d+\.\ds\)|\d\d:\d\d:\d\d \S+|http://\w+\.localhost:\d+/namespaces/default/workflows/\S+")
 
 
 def transcripts():
@@ -51,7 +53,7 @@ def machine(harness, cluster):
 
 
 def test_output_matches_readme(machine, cluster):
-    """Apart from addresses, IDs and durations, stdout matches exactly. stderr may have extra lines about retries."""
+    """Apart from addresses, IDs and times, stdout matches exactly. stderr may have extra lines about retries."""
     new_members, env_file = (
         {name: cluster.new_member(name) for name in ("etcd-4", "etcd-5")},
         machine.state / "join.env",
@@ -78,10 +80,10 @@ def test_output_matches_readme(machine, cluster):
         result = running.wait()
 
         assert (result.code, DEV_SERVER_NOTICE in result.stderr) == (0, DEV_SERVER_NOTICE in output), result
-        assert DURATION.sub("(1s)", result.stdout) == DURATION.sub("(1s)", STDERR_LINE.sub("", output)), result
-        progress = STDERR_LINE.findall(output)
+        assert VARIABLE.sub("X", result.stdout) == VARIABLE.sub("X", STDERR_LINE.sub("", output)), result
+        progress = STDERR_LINE.findall(VARIABLE.sub("X", output))
         if "--until" in arguments:
             progress = progress[:-2]  # the command may return before it has printed the start of the sync stage
-        assert [line for line in progress if line not in result.stderr] == [], result
+        assert [line for line in progress if line not in VARIABLE.sub("X", result.stderr)] == [], result
         subcommands.append(arguments[0])
     assert subcommands == ["setup", "replace", "watch", "status", "ok-to-stop", "join"]

@@ -2,23 +2,53 @@
 
 from __future__ import annotations
 
+import shlex
 import shutil
+import time
+from datetime import datetime
 
 from support.harness.core import eventually
 
 
-def test_start_timeout_rolls_back_with_diagnosis(harness):
-    """The wait message and the failure reason both include the peer URL probe and the leader's view."""
+def test_wait_shows_its_deadline_and_timeout_prints_the_command_to_run_again(harness, tmp_path):
+    """`watch` and `status` know the options of the command that started the change. The re-run uses --config-file."""
     cluster = harness.cluster()
-    cluster.policy = {"start_timeout": "8s"}
-    join = cluster.join(cluster.new_member())
-    workflow_id = cluster.workflow_id(join.new)
-    diagnosis = f"({join.new.peer_url}: connection refused), and the leader gets no response from it"
-    eventually(lambda: diagnosis in harness.waiting_for(workflow_id), "the diagnosis in the wait message")
-    result = join.wait()
-    assert (result.code, result.json["outcome"]) == (1, "rolled-back"), result
-    assert "did not start within start_timeout (8s)" in result.json["reason"]
-    assert diagnosis in result.json["reason"]
+    cluster.policy = {"start_timeout": "16s"}
+    harness.write_clusters_file()
+    new, env_file = cluster.new_member(), tmp_path / "join.env"
+    join = ("join", cluster.name, new.name, "--peer-url", new.peer_url, "--until", "added", "--env-file", str(env_file))
+    started_at, added = time.time(), harness.run(*join, "--json").json
+    deadline = datetime.fromisoformat(added["start_deadline"])
+    assert started_at - 1 <= deadline.timestamp() - 16 <= time.time()
+    until = f"{deadline.astimezone():%H:%M:%S %Z}"
+    assert f"by {until} with the variables in {env_file}" in added["hint"]
+
+    watching = harness.command("watch", cluster.name, new.name)
+    diagnosis = f"nothing responds at its peer URL ({new.peer_url}: connection refused)"
+    eventually(lambda: diagnosis in harness.waiting_for(cluster.workflow_id(new)), "the diagnosis in the wait message")
+    commands = harness.command("watch", cluster.name, new.name, "--timeout=0s"), harness.command("status", cluster.name)
+    glance, status = (command.wait() for command in commands)
+    advice = f"Next: start etcd there with an empty data directory and the variables in {env_file}"
+    for output in (glance.stderr, status.stdout):
+        assert (f"until {until}" in output, output.count(diagnosis)) == (True, 1), output
+        assert advice in map(str.strip, output.splitlines()), output
+
+    result = watching.wait()
+    error = result.stderr.partition("Error: ")[2]
+    assert (result.code, "memberflow env" in result.stderr) == (1, False), result
+    assert f"did not start within start_timeout (16s): {diagnosis}" in " ".join(error.split())
+    assert shlex.split(error.splitlines()[-1]) == ["memberflow", *join]
+    assert max(map(len, (glance.stderr + status.stdout + result.stderr).splitlines())) <= 200
+
+    cluster.policy = {}
+    harness.write_clusters_file()
+    assert harness.run(*join).code == 0
+    own_settings = "".join(flag.removeprefix("--").replace("=", ": ", 1) + "\n" for flag in new.command[1:])
+    (tmp_path / "etcd.yaml").write_text(own_settings + harness.run("env", cluster.name, new.name, "-o", "yaml").stdout)
+    flags, new.flags = new.flags, (f"--config-file={tmp_path}/etcd.yaml",)
+    new.start()
+    new.flags = flags
+    assert harness.run("watch", cluster.name, new.name, "--json").json["outcome"] == "promoted"
 
 
 def test_watch_exits_when_new_member_formed_its_own_cluster(harness):
@@ -31,7 +61,7 @@ def test_watch_exits_when_new_member_formed_its_own_cluster(harness):
     watch = harness.run("watch", cluster.name, join.new.name)
     assert watch.code == 4, watch
     assert "empty its data directory and restart it with" in watch.stderr.lower(), watch
-    assert f"`memberflow env {cluster.name} {join.new.name}`" in watch.stderr, watch
+    assert f"the variables in {join.env_file}" in watch.stderr, watch
     join.new.kill()
     shutil.rmtree(join.new.directory / "data")
     join.new.start(member_env)

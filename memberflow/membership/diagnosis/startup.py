@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+
 from memberflow.membership.model.member_env import member_list_source
 from memberflow.membership.model.status import ClusterStatus
 from memberflow.membership.model.verdicts import StepContext
 from memberflow.membership.model.versions import parse_version
 from memberflow.membership.reasons.errors import MemberflowError
 from memberflow.membership.reasons.etcd_errors import Kind, has_kind
+from memberflow.membership.reasons.reason import Reason
 
 # What the leader's Raft progress state means for a member that has not started.
 _LEADER_VIEW_BY_STATE = {
@@ -23,57 +26,64 @@ _LEGACY_LOG_HINT = (
 )
 
 
+def describe_variables(cluster: str, name: str, env_file: object = None) -> str:
+    """Name a member env as its user knows it: by the file that it was written to, or by the command that prints it."""
+    return f"the variables in {env_file}" if env_file else f"the variables from `memberflow env {cluster} {name}`"
+
+
 def diagnose_not_started(
     status: ClusterStatus,
     context: StepContext,
     probe_result: str | MemberflowError,
     issuers: tuple[str, str] = ("", ""),
-) -> str:
+) -> Reason:
     """
-    Explain why a member that was added has not started, and what to check next.
+    Explain why a member that was added has not started. The hint has one piece of advice per line.
 
     `probe_result` is the cluster ID reported at the member's peer URLs, or the error from probing them. `issuers` holds
     the issuer of the member's peer certificate and that of a voter's; each is empty if no certificate was presented.
     """
-    member_env = f"the member env from `memberflow env {context.cluster} {context.name}`"
-    connectivity_hint = "that the voters can reach this URL and trust its certificate"
+    variables = describe_variables(context.cluster, context.name)
+    start_afresh = f"empty its data directory and restart it with {variables}"
+    check_connection = "check that the voters can reach this URL and trust its certificate"
     leader_view = "the leader reports no progress for it"
     if progress := status.progress.get(context.member_id):
         leader_view = _LEADER_VIEW_BY_STATE.get(progress.state, f"the leader reports it as {progress.state}")
 
     member_issuer, voter_issuer = issuers
     if voter_issuer and member_issuer != voter_issuer:
-        return (
-            f"its peer certificate was issued by {member_issuer}, but the voters' certificates by {voter_issuer}. "
-            "Give it a certificate from the voters' CA and restart it"
-        )
+        message = f"its peer certificate was issued by {member_issuer}, but the voters' certificates by {voter_issuer}"
+        return Reason(message, "give it a certificate from the voters' CA and restart it")
     if has_kind(probe_result, Kind.ClientCertRequired):
-        return (
-            f"a server is listening at its peer URL, and {leader_view}. It was probably started without {member_env} "
-            "and formed its own cluster. If so, empty its data directory and restart it with those variables. "
-            f"Otherwise, check {connectivity_hint}"
-        )
+        message = f"a server is listening at its peer URL, but {leader_view}. It has probably formed its own cluster"
+        return Reason(message, f"{start_afresh}\nIf it was started that way, {check_connection}")
     if isinstance(probe_result, MemberflowError):
-        diagnosis = (
-            f"its peer URL does not respond ({probe_result}), and {leader_view}. Start etcd there with an empty data "
-            f"directory and {member_env}. If etcd exits immediately, check its log"
-        )
-        if context.peer_urls[0].startswith("https:"):
-            diagnosis += "; a common cause is a peer certificate that the voters reject"
-        if (source := member_list_source(status)) and source.id not in status.readers:
-            diagnosis += (
-                f'. If the log shows "error validating peerURLs", it got an outdated member list from {source.label}, '
-                "which may be stalled; stop etcd there, and start the new member again"
-            )
-        if _may_have_legacy_log(status):
-            diagnosis += f". {_LEGACY_LOG_HINT}"
-        return diagnosis
+        advice = (f"start etcd there with an empty data directory and {variables}", *_advice_on_exit(status, context))
+        return Reason(f"nothing responds at its peer URL ({probe_result})", "\n".join(advice))
     if probe_result != status.cluster_id:
-        return (
+        message = (
             f"a different cluster ({probe_result}) responds at its peer URL, so it was started with old data or "
-            f"without its member env. Empty its data directory and restart it with {member_env}"
+            "without its ETCD_* variables"
         )
-    return f"it responds to this worker at its peer URL, and {leader_view}. Check {connectivity_hint}"
+        return Reason(message, start_afresh)
+    return Reason(f"it responds to this worker at its peer URL, and {leader_view}", check_connection)
+
+
+def _advice_on_exit(status: ClusterStatus, context: StepContext) -> Iterator[str]:
+    """Yield what to do if etcd exits at its first start, which looks the same as not having been started."""
+    if context.peer_urls[0].startswith("https:"):
+        yield "If it exits, check its log: a common cause is a peer certificate that the voters reject"
+    # The voter may have recovered since it served its list, so this advice cannot wait for evidence of a stall.
+    unequal = 'If it exits with "member count is unequal"'
+    if (source := member_list_source(status)) and source.id not in status.readers:
+        yield (
+            f"{unequal}, it got an outdated member list from {source.name or source.id}, which may be stalled: start "
+            "it again once that voter has recovered or has been stopped"
+        )
+    else:
+        yield f"{unequal}, a stalled voter served an outdated member list: start it again once that voter has recovered"
+    if _may_have_legacy_log(status):
+        yield _LEGACY_LOG_HINT
 
 
 def hint_for_stalled_learner(status: ClusterStatus, member_id: str) -> str:

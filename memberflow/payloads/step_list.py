@@ -1,0 +1,72 @@
+"""The steps of a change, in the words that both the CLI and the Temporal UI show."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from dataclasses import dataclass
+from enum import Enum
+
+
+class Step(Enum):
+    """A line of progress output. The values are the line's text."""
+
+    PREFLIGHT = "Running preflight checks"
+    LOCK = "Waiting for the cluster lock"
+    ADD = "Adding {new} as a learner"
+    START = "Waiting for {new} to start"
+    SYNC = "Syncing {new}"
+    PROMOTE = "Promoting {new}"
+    VERIFY_VOTER = "Verifying that {new} is a voter"
+    MOVE_LEADER = "Moving leadership away from {old}"
+    REMOVE = "Removing {old}"
+    ROLLBACK = "Rolling back: removing learner {new}"
+
+
+#: The stage that proves a step has begun. The sync stage covers both START and SYNC, so only a promotion proves SYNC.
+STAGE_OF_STEP = {
+    Step.PREFLIGHT: "preflight",
+    Step.ADD: "add",
+    Step.START: "sync",
+    Step.SYNC: "promote",
+    Step.PROMOTE: "promote",
+    Step.MOVE_LEADER: "move-leader",
+    Step.REMOVE: "remove",
+    Step.ROLLBACK: "rollback",
+}
+
+
+@dataclass(frozen=True)
+class StepList:
+    """The steps of one change, in execution order."""
+
+    operation: str
+    #: The member in the workflow ID: the new member, or the member given to `remove`.
+    member: str
+    #: None for a join, and until the preflight has identified the old member.
+    old_member: str | None = None
+    remove_first: bool = False
+
+    @property
+    def steps(self) -> list[Step]:
+        join = [Step.ADD, Step.START, Step.SYNC, Step.PROMOTE, Step.VERIFY_VOTER, Step.ROLLBACK]
+        removal = [Step.MOVE_LEADER, Step.REMOVE]
+        return [Step.PREFLIGHT, Step.LOCK, *(removal + join if self.remove_first else join + removal)]
+
+    @property
+    def numbered(self) -> list[Step]:
+        """The steps that every such join or replacement goes through. A removal has only one, so it has no number."""
+        numbered = [] if self.operation == "remove" else [Step.ADD, Step.START, Step.SYNC, Step.PROMOTE]
+        if self.operation == "replace" and self.old_member:
+            numbered.insert(0 if self.remove_first else len(numbered), Step.REMOVE)
+        return numbered
+
+    def title(self, step: Step) -> str:
+        """Return the step's line, such as `[1/4] Adding etcd-4 as a learner`."""
+        title, numbered = step.value.format(new=self.member, old=self.old_member or self.member), self.numbered
+        return f"[{numbered.index(step) + 1}/{len(numbered)}] {title}" if step in numbered else title
+
+    def before(self, current: Step | None, finished_stages: Collection[str]) -> list[Step]:
+        """Return the steps that ran before `current`, or all that ran if it is None."""
+        steps = self.steps[: self.steps.index(current)] if current else self.steps
+        implied = {Step.SYNC: Step.START, Step.PROMOTE: Step.SYNC}.get(current) if current else None
+        return [step for step in steps if STAGE_OF_STEP.get(step) in finished_stages or step is implied]
