@@ -41,24 +41,27 @@ async def print_cluster_list(client: Client, listing: ClusterList) -> None:
 
 
 def _severity(entry: Reachability) -> tuple[object, ...]:
-    """Sort clusters that cannot be checked first, then those that do not serve, then the degraded ones."""
+    """Sort clusters that do not serve first, then those that cannot be checked, then the degraded ones."""
     if not (health := entry.health):
-        return (0, entry.cluster)
-    is_critical = not entry.leader or any(w.code in (Code.VOTERS_DIVERGED, Code.ALARM_ACTIVE) for w in entry.warnings)
+        return (0 if entry.lacks_quorum else 1, -1, entry.cluster)
+    is_critical = (
+        not entry.leader or health.rejects_writes or any(w.code == Code.VOTERS_DIVERGED for w in entry.warnings)
+    )
     is_degraded = health.healthy_voters < health.voters or any(
         w.code in (Code.PEERS_DISCONNECTED, Code.BELOW_MIN_VOTERS) for w in entry.warnings
     )
-    rank = 1 if is_critical else 2 if is_degraded else 3 if entry.problem or entry.warnings else 4
+    rank = 0 if is_critical else 2 if is_degraded else 3 if entry.problem or entry.warnings else 4
     return (rank, health.failure_tolerance, entry.cluster)
 
 
 def _health_cells(entry: Reachability) -> tuple[str, str, str]:
     if not (health := entry.health):
-        return ("unknown", "-", "-")
+        return ("no quorum" if entry.lacks_quorum else "unknown", "-", "-")
     versions = ", ".join(health.versions) or "-"
     if not entry.leader:
         return ("no leader", "-", versions)
-    return (f"{health.healthy_voters}/{health.voters}", str(health.failure_tolerance), versions)
+    condition = ", rejecting writes" if health.rejects_writes else ""
+    return (f"{health.healthy_voters}/{health.voters}{condition}", str(health.failure_tolerance), versions)
 
 
 async def _open_changes(client: Client, listing: ClusterList) -> dict[str, list[str]]:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from datetime import timedelta
 from typing import TYPE_CHECKING, Annotated
 
@@ -10,8 +9,8 @@ import typer
 
 from memberflow.cli.app import INSPECT, app, examples, run
 from memberflow.cli.options import Cluster, Json, Output, parse_duration_option
-from memberflow.cli.terminal import error_to_json, print_hint, print_stderr, print_stdout, print_structured
-from memberflow.client.errors import DONE, REFUSED, UNAVAILABLE, USAGE, CommandError, to_command_error
+from memberflow.cli.terminal import error_to_json, print_stdout, print_structured
+from memberflow.client.errors import DONE, REFUSED, UNAVAILABLE, USAGE, CommandError
 from memberflow.membership.reasons.lists import join_words
 
 if TYPE_CHECKING:
@@ -19,9 +18,6 @@ if TYPE_CHECKING:
 
     from memberflow.membership.model.verdicts import Verdict, Wait
     from memberflow.settings import Settings
-
-# Seconds between the end of one check and the start of the next.
-_POLL_INTERVAL = 2.0
 
 
 @app.command(
@@ -78,40 +74,23 @@ async def _ok_to_stop(cluster: str, members: list[str], timeout: float, *, assum
 
 async def _wait_until_ok(cluster: str, members: list[str], timeout: float, *, assume_connected: bool) -> None:
     """Return once the members may be stopped. Raises CommandError if that cannot happen, or after `timeout` seconds."""
-    import asyncio
-
-    from temporalio.service import RPCError
-
-    from memberflow.cli.session import connect_with_worker
+    from memberflow.cli.gate import wait_at_gate
     from memberflow.membership.model.verdicts import Refuse, Wait
-    from memberflow.membership.reasons.errors import ClusterUnreachable
     from memberflow.membership.reasons.failures import Failure
 
-    deadline, connection, reported = time.monotonic() + timeout, None, ""
-    while True:
-        try:
-            connection = connection or await connect_with_worker()
-            verdict = await _evaluate(*connection, cluster, members, assume_connected=assume_connected)
-        except (CommandError, RPCError) as cause:
-            # The previous host's restart may have caused an election, or taken a worker or Temporal down with it.
-            error = to_command_error(cause)
-            may_pass = error.code == UNAVAILABLE or error.reason_code in (ClusterUnreachable.__name__, "TimeoutError")
-        else:
-            if not isinstance(verdict, Wait | Refuse):
-                return
-            if verdict.code in (Failure.MEMBER_NOT_FOUND, Failure.AMBIGUOUS_MEMBER):
-                raise CommandError(USAGE, str(verdict), verdict.hint, verdict.code)
-            hint = verdict.hint or f"check the cluster: `memberflow status {cluster}`"
-            error = CommandError(REFUSED, f"not OK to stop {join_words(members)}: {verdict}", hint, verdict.code)
-            may_pass = isinstance(verdict, Wait)
-        remaining = deadline - time.monotonic()
-        if not may_pass or remaining <= 0:
+    async def check(client: Client, settings: Settings) -> CommandError | None:
+        verdict = await _evaluate(client, settings, cluster, members, assume_connected=assume_connected)
+        if not isinstance(verdict, Wait | Refuse):
+            return None
+        if verdict.code in (Failure.MEMBER_NOT_FOUND, Failure.AMBIGUOUS_MEMBER):
+            raise CommandError(USAGE, str(verdict), verdict.hint, verdict.code)
+        hint = verdict.hint or f"check the cluster: `memberflow status {cluster}`"
+        error = CommandError(REFUSED, f"not OK to stop {join_words(members)}: {verdict}", hint, verdict.code)
+        if isinstance(verdict, Refuse):
             raise error
-        if error.message != reported:
-            reported = error.message
-            print_stderr(f"Waiting: {error.message}", 2)
-            print_hint(error.hint, indent=2)
-        await asyncio.sleep(min(_POLL_INTERVAL, remaining))
+        return error
+
+    await wait_at_gate(check, timeout)
 
 
 async def _evaluate(

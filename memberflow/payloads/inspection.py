@@ -52,11 +52,14 @@ class HealthSummary:
     failure_tolerance: int
     #: The etcd versions of the members that responded, oldest first.
     versions: tuple[str, ...]
+    #: Whether an alarm blocks all writes.
+    rejects_writes: bool = False
 
     @classmethod
     def of(cls, status: ClusterStatus) -> HealthSummary:
         versions = sorted({s.version for s in status.statuses.values()}, key=parse_version)
-        return cls(len(status.voters), len(status.live_voters), max(0, failure_tolerance(status)), tuple(versions))
+        tolerance = max(0, failure_tolerance(status))
+        return cls(len(status.voters), len(status.live_voters), tolerance, tuple(versions), bool(status.alarms))
 
 
 @dataclass(frozen=True)
@@ -78,6 +81,8 @@ class Reachability:
     endpoints: tuple[str, ...] = ()
     #: None if the cluster is unreachable.
     health: HealthSummary | None = None
+    #: Whether the cluster is unreachable although a member responds, because a majority of its voters does not.
+    lacks_quorum: bool = False
     #: The workflow ID of the change that holds the cluster lock. None if there is none, or if that is unknown.
     lock_holder: str | None = None
     #: Warnings about a reachable cluster.

@@ -1,7 +1,7 @@
 # Restarts etcd on one host at a time, and only while the cluster keeps its quorum without that host.
 #
 # It uses `member_cluster`, `member_name`, `member_service` and `member_runner` as the role does, and these variables:
-#   member_stop_timeout       How long to wait until a host may be stopped (default: 10m).
+#   member_stop_timeout       How long to wait until a host may be stopped, and for the final check (default: 10m).
 #   member_assume_connected   Whether to pass --assume-connected (default: false).
 #   member_maintenance_tasks  Absolute path of a task file to run while etcd is stopped, such as an upgrade or a reboot.
 - name: Restart the etcd members one at a time
@@ -10,8 +10,7 @@
   any_errors_fatal: true
   gather_facts: false
   tasks:
-    - &ok_to_stop
-      name: Wait until the member may be stopped
+    - name: Wait until the member may be stopped
       ansible.builtin.command:
         argv: "{{ member_command + member_options }}"
       vars:
@@ -46,8 +45,22 @@
         no_block: true
       become: true
 
-# No check has followed the last restart yet.
-- name: Wait until the cluster could lose a member again
+- name: Verify the end of the rollout
   hosts: etcd[0]
   gather_facts: false
-  tasks: [*ok_to_stop]
+  tasks:
+    - name: Wait until every voter is healthy
+      ansible.builtin.command:
+        argv: "{{ member_command + member_options }}"
+      vars:
+        member_command:
+          - memberflow
+          - status
+          - "{{ member_cluster }}"
+          - --check
+          - "--timeout={{ member_stop_timeout | default('10m') }}"
+        member_options: "{{ ['--assume-connected'] if member_assume_connected | default(false) | bool else [] }}"
+      delegate_to: "{{ member_runner | default('localhost') }}"
+      become: false
+      changed_when: false
+      check_mode: false

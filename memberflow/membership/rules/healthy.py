@@ -1,0 +1,33 @@
+"""The rule of `memberflow status --check`: whether a cluster is whole, as it should be at the end of a rollout."""
+
+from __future__ import annotations
+
+from memberflow.membership.diagnosis.peers import peer_connectivity_warnings
+from memberflow.membership.diagnosis.wording import describe_unhealthy_voters, unhealthy_voters_code
+from memberflow.membership.model.status import ClusterStatus, State
+from memberflow.membership.reasons.codes import Code
+from memberflow.membership.reasons.lists import join_words
+from memberflow.membership.reasons.reason import Reason
+from memberflow.membership.rules.cluster import blocking_alarm, wait_if_unstable
+
+
+def find_health_problem(status: ClusterStatus, cluster: str, *, assume_connected: bool = False) -> Reason | None:
+    """
+    Return None if every voter is shown to be healthy and connected, and no alarm blocks writes. Otherwise, say why not.
+
+    Learners do not matter. `assume_connected` excuses the voters whose `/metrics` is unavailable.
+    """
+    if problem := blocking_alarm(status, cluster) or wait_if_unstable(status):
+        return problem
+    if unhealthy := describe_unhealthy_voters(status):
+        return Reason(unhealthy, code=Code.VOTERS_DIVERGED if status.diverged else unhealthy_voters_code(status))
+    if unchecked := [m.name for m in status.voters if status.state(m) is not State.HEALTHY]:
+        return Reason(f"the health check has not covered {join_words(sorted(unchecked))}", code=Code.CHECKING_STATUS)
+    if disconnected := peer_connectivity_warnings(status.without(*(m.id for m in status.learners))):
+        return disconnected[0]
+    unknown = [m.name for m in status.voters if not status.connectivity or m.id in status.connectivity.without_metrics]
+    if unknown and len(status.voters) > 1 and not assume_connected:
+        message = f"cannot check the peer connectivity of {join_words(sorted(unknown))}: `/metrics` is unavailable"
+        hint = "give the worker access to `/metrics`, or check the peer connections yourself and use --assume-connected"
+        return Reason(message, hint, Code.PEER_CONNECTIVITY_UNKNOWN)
+    return None
