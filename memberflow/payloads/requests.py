@@ -91,8 +91,10 @@ class ChangeRequest(Request):
 
     @property
     def command(self) -> str:
-        """The command line that makes this request. Each field that is no argument has an option of the same name."""
-        values = {name: getattr(self, name) for name in type(self).model_fields if name != "requested_by"}
+        """The command line that makes this request. Its options are named after the fields."""
+        values = {
+            name: getattr(self, name) for name in type(self).model_fields if name not in ("requested_by", "from_exec")
+        }
         arguments = [values.pop(name, "") for name in ("cluster", "member", "old", "name")]
         options = {name: value for name, value in values.items() if value != type(self).model_fields[name].default}
         return format_command(self.operation, *arguments, peer_url=options.pop("peer_urls", ()), **options)

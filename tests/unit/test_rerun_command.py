@@ -19,7 +19,9 @@ from memberflow.payloads.requests import REQUESTS, RemoveRequest, ReplaceRequest
 
 def test_command_has_the_fields_that_differ_from_their_defaults():
     urls = ("https://[::1]:2380", "https://b:2380")
-    request = ReplaceRequest(cluster="prod", old="a", name="b", peer_urls=urls, order="add-first", force=True)
+    request = ReplaceRequest(
+        cluster="prod", old="a", name="b", peer_urls=urls, order="add-first", force=True, from_exec=True
+    )
     options = ["--peer-url", urls[0], "--peer-url", urls[1], "--force", "--order", "add-first"]
     assert shlex.split(request.command) == ["memberflow", "replace", "prod", "a", "b", *options]
     assert RemoveRequest(cluster="prod", member="a", requested_by="ann").command == "memberflow remove prod a"
@@ -28,7 +30,7 @@ def test_command_has_the_fields_that_differ_from_their_defaults():
 @pytest.mark.parametrize("operation", REQUESTS)
 def test_every_field_of_a_request_is_a_parameter_of_its_command(operation):
     parameters = {param.name for param in get_command(app).commands[operation].params}
-    assert REQUESTS[operation].model_fields.keys() - {"peer_urls"} <= parameters
+    assert REQUESTS[operation].model_fields.keys() - {"peer_urls", "from_exec"} <= parameters
 
 
 @pytest.mark.parametrize("memo", [{"env_file": "x`; reboot; `"}, {"env_file": 1}, {"until": "$(reboot)"}, "text"])
