@@ -7,7 +7,7 @@ STUBS := memberflow/etcd/stubs/kv.proto memberflow/etcd/stubs/rpc.proto
 # If this were set, every process that the tests start would recompile all modules.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: demo test install test-all test-python test-replay test-again test-deploy model-check check format stubs histories screenshots reference bench chaos frozen versions scale dist sbom verify-pins clean
+.PHONY: demo test install test-all test-python test-replay test-again test-deploy model-check mutants check format stubs histories screenshots reference bench chaos frozen versions scale dist sbom verify-pins clean
 
 demo: $(UV)
 	@$(RUN) memberflow demo $(if $(KEEP),--keep)
@@ -68,6 +68,10 @@ test-deploy: $(UV)
 FAULTS ?= 3
 model-check: $(UV)
 	@PYTHONPATH=tests $(RUN) python -m tools.model_check --faults $(FAULTS)
+
+# Delete each entry of the guards and of the preflight's lists in turn, and check that a unit test then fails.
+mutants: $(UV)
+	@PYTHONPATH=tests $(RUN) python -m tools.mutants
 
 # Re-run the tests that failed in the last run, serially.
 test-again: $(UV)

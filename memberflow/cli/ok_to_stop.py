@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from datetime import timedelta
 from typing import TYPE_CHECKING, Annotated
 
@@ -17,6 +18,9 @@ if TYPE_CHECKING:
     from temporalio.client import Client
 
     from memberflow.membership.model.verdicts import Verdict, Wait
+    from memberflow.membership.reasons.reason import Reason
+    from memberflow.membership.rules.stop import StopRequest
+    from memberflow.payloads.inspection import Inspection
     from memberflow.settings import Settings
 
 
@@ -39,10 +43,26 @@ def ok_to_stop(
             help="Keep checking for this long, unless waiting cannot help.",
         ),
     ] = None,
+    min_uptime: Annotated[
+        timedelta,
+        typer.Option(
+            "--min-uptime",
+            parser=parse_duration_option,
+            metavar="DURATION",
+            help="Count a voter only once it has been running this long, to rule out a crash loop. 0s turns this off.",
+        ),
+    ] = "30s",  # type: ignore[assignment]
     assume_connected: Annotated[
         bool,
         typer.Option(
             "--assume-connected", help="Assume that voters whose /metrics is unavailable can reach each other."
+        ),
+    ] = False,
+    assume_flag_removed: Annotated[
+        bool,
+        typer.Option(
+            "--assume-flag-removed",
+            help="Allow a member that runs with --force-new-cluster, because its start command no longer has the flag.",
         ),
     ] = False,
     output: Output = None,
@@ -56,46 +76,59 @@ def ok_to_stop(
 
     The result is advice, not a reservation: two callers can both get a yes, so run one rollout at a time.
     """
-    seconds = timeout.total_seconds() if timeout else 0.0
-    run(_ok_to_stop(cluster, members, seconds, assume_connected=assume_connected), json=json, output=output)
+    from memberflow.membership.rules.stop import StopRequest
+
+    request = StopRequest(cluster, tuple(members), min_uptime, assume_connected, assume_flag_removed)
+    run(_ok_to_stop(request, timeout.total_seconds() if timeout else 0.0), json=json, output=output)
 
 
-async def _ok_to_stop(cluster: str, members: list[str], timeout: float, *, assume_connected: bool) -> int:
-    result, names = {"cluster": cluster, "members": members}, join_words(members)
+async def _ok_to_stop(request: StopRequest, timeout: float) -> int:
+    result = {"cluster": request.cluster, "members": list(request.members)}
     try:
-        await _wait_until_ok(cluster, members, timeout, assume_connected=assume_connected)
+        warnings = await _wait_until_ok(request, timeout)
     except CommandError as error:
         print_structured({**result, "ok": False, **error_to_json(error)})
         raise
-    if not print_structured({**result, "ok": True}):
-        print_stdout(f"OK to stop {names}: {cluster} keeps its quorum.")
+    entries = [{"code": w.code, "message": w.message, "hint": w.hint} for w in warnings]
+    if not print_structured({**result, "ok": True, "warnings": entries}):
+        print_stdout(f"OK to stop {join_words(request.members)}: {request.cluster} keeps its quorum.")
+        for warning in warnings:
+            print_stderr(f"Warning: {warning.message}.")
+            print_hint(warning.hint)
     return DONE
 
 
-async def _wait_until_ok(cluster: str, members: list[str], timeout: float, *, assume_connected: bool) -> None:
-    """Return once the members may be stopped. Raises CommandError if that cannot happen, or after `timeout` seconds."""
+async def _wait_until_ok(request: StopRequest, timeout: float) -> list[Reason]:
+    """
+    Wait until the members may be stopped, and return every warning about the cluster: it may concern their restart.
+
+    Raises CommandError if waiting cannot help, or after `timeout` seconds.
+    """
     from memberflow.cli.gate import wait_at_gate
     from memberflow.membership.model.verdicts import Refuse, Wait
     from memberflow.membership.reasons.failures import Failure
+    from memberflow.membership.rules.stop import uptime_warnings
+
+    warnings: list[Reason] = []
 
     async def check(client: Client, settings: Settings) -> CommandError | None:
-        verdict = await _evaluate(client, settings, cluster, members, assume_connected=assume_connected)
+        verdict, inspection = await _evaluate(client, settings, request)
         if not isinstance(verdict, Wait | Refuse):
+            warnings.extend((*inspection.warnings, *uptime_warnings(inspection.status, request)))
             return None
         if verdict.code in (Failure.MEMBER_NOT_FOUND, Failure.AMBIGUOUS_MEMBER):
             raise CommandError(USAGE, str(verdict), verdict.hint, verdict.code)
-        hint = verdict.hint or f"check the cluster: `memberflow status {cluster}`"
-        error = CommandError(REFUSED, f"not OK to stop {join_words(members)}: {verdict}", hint, verdict.code)
+        hint = verdict.hint or f"check the cluster: `memberflow status {request.cluster}`"
+        error = CommandError(REFUSED, f"not OK to stop {join_words(request.members)}: {verdict}", hint, verdict.code)
         if isinstance(verdict, Refuse):
             raise error
         return error
 
     await wait_at_gate(check, timeout)
+    return warnings
 
 
-async def _evaluate(
-    client: Client, settings: Settings, cluster: str, members: list[str], *, assume_connected: bool
-) -> Verdict:
+async def _evaluate(client: Client, settings: Settings, request: StopRequest) -> tuple[Verdict, Inspection]:
     """Check the cluster once. Raises CommandError or RPCError if its status or its open changes cannot be read."""
     from memberflow.client.changes import find_open_changes
     from memberflow.client.inspect import inspect
@@ -105,22 +138,21 @@ async def _evaluate(
     from memberflow.membership.rules.guards import evaluate_stop
 
     # The changes are listed before the status check and the lock is read after it, to cover one that ends or starts.
-    changes, visibility_error = await find_open_changes(client, cluster)
-    inspection = await inspect(client, settings, cluster)
-    verdict = evaluate_stop(inspection.status, members, assume_connected=assume_connected, cluster_name=cluster)
+    changes, visibility_error = await find_open_changes(client, request.cluster)
+    inspection = await inspect(client, settings, request.cluster)
+    verdict, lock = evaluate_stop(inspection.status, replace(request, warnings=inspection.warnings)), inspection.lock
     if getattr(verdict, "code", "") in (Failure.MEMBER_NOT_FOUND, Failure.AMBIGUOUS_MEMBER):
-        return verdict
-    lock = inspection.lock
+        return verdict, inspection
     if change_id := (lock and lock.holder) or next((change.workflow_id for change in changes), ""):
-        return _wait_for_change(cluster, change_id)
+        return _wait_for_change(request.cluster, change_id), inspection
     if lock is None:
         raise _lookup_error("the worker could not read the cluster lock from Temporal", Code.LOCK_UNKNOWN)
     if visibility_error:
         raise _lookup_error(visibility_error, Code.VISIBILITY_UNAVAILABLE)
     if lock.in_grace_period:
         message = "a change has just ended abruptly, and its last request may still reach etcd"
-        return Wait(message, "try again in a minute, or use --timeout", code=Code.LOCK_GRACE_PERIOD)
-    return verdict
+        verdict = Wait(message, "try again in a minute, or use --timeout", code=Code.LOCK_GRACE_PERIOD)
+    return verdict, inspection
 
 
 def _wait_for_change(cluster: str, workflow_id: str) -> Wait:

@@ -7,9 +7,10 @@ needs positive evidence. If a request here fails, the member's state stays unkno
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from dataclasses import dataclass
 from functools import partial
+from itertools import compress
 from math import inf
 from typing import Any
 
@@ -32,6 +33,8 @@ DISCONNECTED_SILENCE_PERIOD = 0.3
 MIN_POLL_INTERVAL = 0.02
 # The timeout of the requests that tell a blocked database from a silent process. They reuse an open connection.
 BLOCKED_PROBE_TIMEOUT = 0.5
+# The timeout of a TCP connection attempt. It allows for one lost SYN, which Linux repeats after a second.
+CONNECT_TIMEOUT = 1.5
 
 #: Takes a client URL, a path and a timeout. Returns an empty page on failure.
 PageFunction = Callable[[str, str, float], Page]
@@ -76,6 +79,26 @@ def find_blocked(
             is_own = parsing.read_local_id(body) in ("", member_id)  # a load balancer may have picked another member
             blocked[member_id] = Blocked(url, parsing.read_is_defragmenting(body) if is_own else None)
     return blocked, bool(successful(statuses))
+
+
+def find_listening(
+    status: ClusterStatus, failed_urls: Collection[str], accepts: Callable[[str, float], bool], scheduler: Scheduler
+) -> tuple[str, ...]:
+    """
+    Return the IDs of the unresponsive voters that may be running, and that accept a connection at one of `failed_urls`.
+
+    etcd listens on its client port from the start, but serves it only once it has applied its log (`serve` in
+    server/embed/serve.go). A URL that no member advertises, such as a configured one, may belong to any of them.
+    """
+    advertised = {url for m in status.members for url in m.client_urls}
+    candidates = {
+        m.id: {url for url in failed_urls if url in m.client_urls or url not in advertised}
+        for m in status.voters_in(State.UNKNOWN, State.UP_VIA_LEADER)
+        if m.id not in status.statuses
+    }
+    urls = sorted(set().union(*candidates.values()))
+    open_urls = set(compress(urls, scheduler.gather(partial(accepts, url, CONNECT_TIMEOUT) for url in urls)))
+    return tuple(member_id for member_id, own_urls in candidates.items() if own_urls & open_urls)
 
 
 @dataclass(frozen=True)
@@ -129,37 +152,49 @@ class ContactCheck:
 
     def run(self) -> tuple[set[str], set[str]]:
         """Return the IDs of the voters that have acknowledged a new entry, and those of the silent members."""
-        status, acknowledged = self._status, set[str]()
-        if not self._members or status.leader not in status.progress:
+        if not self._members or self._status.leader not in self._status.progress:
             return set(), set()
         periods = self._read_traffic()
-        silent = {i for i, remaining in periods.items() if remaining <= 0}
+        silent = _expired(periods)
+        # A learner is worth waiting for only if the leader has lost its connection too, which takes little time.
         pending = {
             m.id: periods.get(m.id, SILENCE_PERIOD)
             for m in self._members
             if m.id not in silent and (not m.is_learner or periods.get(m.id, inf) <= DISCONNECTED_SILENCE_PERIOD)
         }
-        if not pending:
+        if not pending or not self._commit_if_replicating(pending):
             return set(), silent
-        started, interval = self._scheduler.now(), MIN_POLL_INTERVAL
-        if any(status.raft_state(i) == "StateReplicate" for i in pending):
-            try:
-                self._commit()
-            except MemberflowError:
-                return set(), silent
-        progress: dict[str, RaftProgress] = {}
-        while waiting := [period for i, period in pending.items() if i not in acknowledged]:
-            remaining = started + max(waiting) - self._scheduler.now()
-            self._scheduler.sleep(max(0.0, min(interval, remaining)))
-            progress, last_index = self._progress(), status.progress[status.leader].match
-            acknowledged |= {m.id for m in status.voters if m.id in progress and progress[m.id].match > last_index}
-            if remaining <= interval:
-                break
-            interval *= 2
-        acknowledged &= pending.keys()
-        if pending.keys() - acknowledged and status.leader in progress:  # only a leader reports any progress
-            silent = {i for i, remaining in self._read_traffic().items() if remaining <= 0}
+        acknowledged, is_still_leader = self._wait_for_acknowledgements(pending)
+        if pending.keys() - acknowledged and is_still_leader:
+            silent = _expired(self._read_traffic())
         return acknowledged, silent - acknowledged
+
+    def _commit_if_replicating(self, member_ids: Collection[str]) -> bool:
+        """Commit an entry if the leader would send it to any of these members. Return False if that has failed."""
+        try:
+            if any(self._status.raft_state(i) == "StateReplicate" for i in member_ids):
+                self._commit()
+        except MemberflowError:
+            return False
+        return True
+
+    def _wait_for_acknowledgements(self, periods: dict[str, float]) -> tuple[set[str], bool]:
+        """
+        Poll the leader until each member has acknowledged a new entry, or its period in seconds has passed.
+
+        Return the IDs of the voters that have, and whether the leader still leads.
+        """
+        status, acknowledged = self._status, set[str]()
+        voter_ids, last_index = periods.keys() & {m.id for m in status.voters}, status.progress[status.leader].match
+        started, interval = self._scheduler.now(), MIN_POLL_INTERVAL
+        while True:
+            remaining = started + max(periods[i] for i in periods.keys() - acknowledged) - self._scheduler.now()
+            self._scheduler.sleep(max(0.0, min(interval, remaining)))
+            progress = self._progress()
+            acknowledged |= {i for i in voter_ids & progress.keys() if progress[i].match > last_index}
+            if remaining <= interval or acknowledged == periods.keys():
+                return acknowledged, status.leader in progress  # only a leader reports any progress
+            interval *= 2
 
     def _read_traffic(self) -> dict[str, float]:
         """Return for how many more seconds each member has to stay silent. Empty without the leader's `/metrics`."""
@@ -178,3 +213,7 @@ class ContactCheck:
             period = SILENCE_PERIOD if is_connected else DISCONNECTED_SILENCE_PERIOD
             remaining[member.id] = round(period - max(0.0, asked_at - traffic.since), 3)
         return remaining
+
+
+def _expired(periods: dict[str, float]) -> set[str]:
+    return {member_id for member_id, remaining in periods.items() if remaining <= 0}

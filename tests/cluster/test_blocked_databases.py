@@ -33,7 +33,7 @@ def test_replacement_of_dead_voter_waits_for_defragmentation(harness):
     new = cluster.new_member()
     with defragmenting(cluster, busy):
         status = status_json(harness, cluster)
-        assert (states_in(status)[busy.name], status["failure_tolerance"]) == ("stalled", 0)
+        assert (states_in(status)[busy.name], status["failure_tolerance"]) == ("defragmenting", 0)
         assert "replace" not in warning(status, Code.MEMBER_STALLED)["hint"]
         plan = cluster.replace(busy.name, new, "--dry-run").wait()
         assert [c["reason"].split(",")[0] for c in plan.json["checks"] if c["name"] == "order"] == ["add-first"], plan
@@ -42,7 +42,7 @@ def test_replacement_of_dead_voter_waits_for_defragmentation(harness):
         replacement, workflow_id = cluster.replace(dead.name, new), cluster.workflow_id(new, "replace")
         eventually(lambda: Code.MEMBER_STALLED in harness.wait_codes(workflow_id) or cluster.changes(), "the wait", 60)
         assert (cluster.changes(), cluster.accepts_writes()) == ([], True)
-        assert f"{busy.name} is stalled (its database is blocked by a defragmentation)" in harness.waiting_for(
+        assert f"{busy.name} applies no entries (its database is blocked by a defragmentation)" in harness.waiting_for(
             workflow_id
         )
     assert_replaced(replacement)

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import re
+import time
+from pathlib import Path
 
 import pytest
 
@@ -41,3 +43,17 @@ def test_join_tolerates_clock_skew_and_doctor_reports_it(harness, skewed_worker)
     assert re.search(r"the clock on a worker is 120\ds ahead of the Temporal server", checks)
     cancelled = run("cancel", cluster.name, new.name)
     assert (cancelled.code, len(cluster.member_list())) == (0, 3), cancelled
+
+
+def test_sole_voter_gets_a_member_whose_process_appears_to_start_in_the_future(harness, tmp_path):
+    """In some LXC containers, `/proc/stat` has the container's boot time, but a process's start is the host's."""
+    stat, program = tmp_path / "stat", tmp_path / "etcd"
+    stat.write_text(re.sub(r"btime \d+", f"btime {int(time.time()) + 3 * 86400}", Path("/proc/stat").read_text()))
+    script = f'mount --bind {stat} /proc/stat && exec {harness.binary} "$@"'
+    program.write_text(f"#!/bin/sh\nexec unshare --mount sh -c '{script}' sh \"$@\"\n")
+    program.chmod(0o755)
+    cluster = harness.cluster(1, stable=False)
+    cluster.single_use = True
+    join = cluster.join(cluster.new_member(binary=program))
+    join.start_member()
+    assert join.wait(30).json["outcome"] == "promoted"

@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 import shlex
 import subprocess
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 import trustme
@@ -20,18 +21,20 @@ from support.harness.relay import Fault
 PAGE = (Path(__file__).parents[2] / "docs" / "maintenance.md").read_text()
 # The two commands of "Change the peer URLs".
 GATE, MEMBER_UPDATE = re.findall(r"^   ```sh\n   (.+)\n", PAGE, re.MULTILINE)
+# The members of these clusters have only just started.
+ANY_UPTIME = ("--min-uptime", "0s")
 
 
 def ask(cluster, *args):
     """Return the exit code and the reason code."""
-    result = cluster.harness.run("ok-to-stop", cluster.name, *args, "--json")
+    result = cluster.harness.run("ok-to-stop", cluster.name, *args, *ANY_UPTIME, "--json")
     assert result.json["ok"] == (result.code == 0), result
     assert result.json["ok"] or result.json["hint"], result
     return result.code, result.json.get("reason_code")
 
 
 def stop_when_allowed(cluster, member):
-    result = cluster.harness.run(*GATE.replace("prod etcd-1", f"{cluster.name} {member.name}").split()[1:])
+    result = cluster.harness.run(*GATE.replace("prod etcd-1", f"{cluster.name} {member.name}").split()[1:], *ANY_UPTIME)
     assert (result.code, result.stdout) == (0, f"OK to stop {member.name}: {cluster.name} keeps its quorum.\n"), result
     member.stop()
 
@@ -50,7 +53,7 @@ def test_only_the_dead_voter_may_be_stopped_until_it_is_back(harness):
     dead.kill()
     assert ask(cluster, dead.name) == (0, None)
     assert ask(cluster, leader.name, "--timeout", "3s") == (5, Code.VOTER_DOWN)
-    waiting = harness.command("ok-to-stop", cluster.name, leader.name, "--timeout", "1m")
+    waiting = harness.command("ok-to-stop", cluster.name, leader.name, *ANY_UPTIME, "--timeout", "1m")
     eventually(lambda: f"{dead.name} is down" in waiting.stderr_so_far(), "the command to report its wait")
     leader.kill()
     eventually(lambda: "ClusterUnreachable" in waiting.stderr_so_far(), "the command to report the loss of quorum")
@@ -95,7 +98,7 @@ def test_rollout_to_new_addresses_is_stopped_before_the_third_member(harness):
         cluster.revive(member)
 
     def refusal():
-        result = harness.run("ok-to-stop", cluster.name, last.name, "--json")
+        result = harness.run("ok-to-stop", cluster.name, last.name, *ANY_UPTIME, "--json")
         assert result.code != 0, result
         commands = re.findall(r"`(etcdctl member update (\w+) \S+)`", result.json["hint"])
         return result.json["reason_code"] == Code.PEERS_DISCONNECTED and len(commands) == 2 and commands
@@ -133,3 +136,51 @@ def test_peer_urls_move_from_http_to_https(harness, tmp_path):
     load.check()
     assert {url for entry in cluster.member_list() for url in entry.peerURLs} == {m.peer for m in members}
     assert harness.run(*join).code == 0
+
+
+def test_member_with_force_new_cluster_may_be_stopped_only_on_the_operators_word(harness):
+    cluster = harness.cluster(1, stable=False)
+    cluster.single_use = True
+    [survivor] = cluster.members
+    survivor.kill()
+    survivor.flags = ("--force-new-cluster",)
+    cluster.revive(survivor)
+    for _ in range(2):
+        join = cluster.join(cluster.new_member())
+        join.start_member()
+        assert join.wait().code == 0
+    assert ask(cluster, survivor.name, "--timeout", "1h") == (5, Code.FORCE_NEW_CLUSTER)
+    assert ask(cluster, survivor.name, "--assume-flag-removed", "--timeout", "30s") == (0, None)
+    other = harness.run("ok-to-stop", cluster.name, join.new.name, *ANY_UPTIME, "--json")
+    assert (other.code, Code.FORCE_NEW_CLUSTER in [w["code"] for w in other.json["warnings"]]) == (0, True), other
+
+
+def test_voter_in_a_crash_loop_never_counts(harness):
+    cluster = harness.cluster(fresh=True, stable=False)
+    leader, crashing = cluster.leader(), follower(cluster)
+    crashing.kill()
+    cluster.revive(crashing)
+    assert ask(cluster, leader.name, "--timeout", "20s") == (0, None)
+    result = harness.run("ok-to-stop", cluster.name, leader.name, "--json")
+    assert (result.code, result.json.get("reason_code")) == (5, Code.VOTER_RECENTLY_STARTED), result
+    assert crashing.name in result.json["reason"]
+    assert harness.run("ok-to-stop", cluster.name, leader.name, "--min-uptime", "5s", "--timeout", "30s").code == 0
+
+
+def test_no_member_may_be_stopped_while_a_peer_certificate_has_expired(harness, tmp_path):
+    authority, certificate = trustme.CA(), tmp_path / "peer.pem"
+    authority.cert_pem.write_to_path(tmp_path / "ca.pem")
+    expired = authority.issue_cert("127.0.0.1", not_after=datetime.now(UTC) - timedelta(days=1))
+    expired.private_key_and_cert_chain_pem.write_to_path(certificate)
+    cluster = harness.cluster(fresh=True, stable=False)
+    cluster.single_use = True
+    member, leader = follower(cluster), cluster.leader()
+    # The member keeps its http URL for raft, and serves the certificate at a second one.
+    urls = f"{member.peer_url},https://127.0.0.1:{free_port()}"
+    etcdctl(f"etcdctl member update {cluster.id_of(member)} --peer-urls={urls}", through=leader)
+    member.kill()
+    member.flags = (f"--listen-peer-urls={urls}", f"--peer-cert-file={certificate}", f"--peer-key-file={certificate}")
+    cluster.revive(member)
+    assert ask(cluster, leader.name, "--timeout", "1h") == (5, Code.PEER_CERTIFICATE_EXPIRED)
+    authority.issue_cert("127.0.0.1").private_key_and_cert_chain_pem.write_to_path(certificate)
+    assert ask(cluster, leader.name, "--timeout", "30s") == (0, None)

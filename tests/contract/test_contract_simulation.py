@@ -14,7 +14,7 @@ from memberflow.etcd.status_check import LINEARIZABLE_LIST_REQUEST, LOCAL_LIST_R
 from memberflow.etcd.stubs import rpc_pb2
 from memberflow.membership.etcd import ConnectionConfig
 from memberflow.membership.reasons.etcd_errors import EtcdError
-from support.faults.disks import defragmenting, diverge, hung_disk
+from support.faults.disks import applying_its_log, defragmenting, diverge, hung_disk
 from support.faults.slow_link import SNAPSHOT_FLAGS, catching_up
 from support.harness.core import eventually, follower
 from tools.model_check.simulation import Simulation, client_url
@@ -35,6 +35,7 @@ def observe(etcd: EtcdClient, rpc, member_id: str, url: str) -> dict[str, object
 
     return {
         "state": status.state(status.member(member_id)),
+        "accepts connections": rpc.accepts_connections(url, 1),
         "Status": outcome("Status", STATUS_REQUEST),
         "local list": outcome("MemberList", LOCAL_LIST_REQUEST),
         "linearizable list": outcome("MemberList", LINEARIZABLE_LIST_REQUEST),
@@ -64,6 +65,8 @@ def bring_into(condition: Condition, cluster, member, faults: ExitStack) -> None
             faults.enter_context(defragmenting(cluster, member))
         case Condition.SNAPSHOT | Condition.REPLAYING:
             faults.enter_context(catching_up(cluster, member))
+        case Condition.UNAPPLIED:
+            faults.enter_context(applying_its_log(cluster, member))
         case Condition.DIVERGED:
             diverge(cluster, member)
 

@@ -13,11 +13,17 @@ from tools.model_check.limits import NAMES
 from tools.model_check.properties import Report
 from tools.model_check.run import Bound, check
 
+BOUNDS = {
+    "one fault": Bound(1, -1),
+    "one event": Bound(0, 0, (3,)),
+    "one fault and lost evidence": Bound(2, -1, (3,), only_with_loss=True),
+}
 
-@pytest.mark.parametrize("bound", [Bound(1, -1), Bound(0, 0, (3,))], ids=["one fault", "one event"])
+
+@pytest.mark.parametrize("bound", BOUNDS)
 def test_no_counterexample(bound):
     report = Report()
-    for task in bound.worlds():
+    for task in BOUNDS[bound].worlds():
         report.add(check(task))
     assert not report.counterexamples, "\n\n".join(report.counterexamples[:5])
     assert report.counts["decisions"] > 1000

@@ -14,16 +14,16 @@ from memberflow.membership.reasons.lists import join_words
 
 def peer_connectivity_warnings(status: ClusterStatus) -> tuple[Warn, ...]:
     """Return a warning for each pair of partitioned members, and for each member that its peers cannot dial."""
-    responsive = sorted((m for m in status.members if m.id in status.statuses), key=lambda m: (m.name, m.id))
-    warnings = [_warn_partitioned(a, b) for a, b in combinations(responsive, 2) if status.are_partitioned(a.id, b.id)]
-    for member in responsive:
+    running = sorted(filter(status.is_running, status.members), key=lambda m: (m.name, m.id))
+    warnings = [_warn_partitioned(a, b) for a, b in combinations(running, 2) if status.are_partitioned(a.id, b.id)]
+    for member in running:
         peers = [
             peer
-            for peer in responsive
+            for peer in running
             if status.cannot_dial(peer.id, member.id) and not status.are_partitioned(peer.id, member.id)
         ]
         if peers:
-            from_all_peers = all(status.cannot_dial(peer.id, member.id) for peer in responsive if peer != member)
+            from_all_peers = status.is_undialable(member.id)
             warnings.append(_warn_unreachable_peer_url(member, peers, from_all_peers=from_all_peers))
     return tuple(warnings)
 

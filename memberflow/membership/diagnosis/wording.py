@@ -63,11 +63,13 @@ def describe_unresponsive_voter(cluster: str, status: ClusterStatus, voter: Memb
             hint_for_foreign_learner(cluster, status, voter),
             code=Code.VOTER_NEVER_STARTED,
         )
-    message = _describe_voter_state(status, voter)
+    message = describe_voter_state(status, voter)
     if status.state(voter) not in DISCONNECTED:
         return Warn(message, hint_for_unreachable_voters(status, (voter,)), code=Code.VOTER_UNREACHABLE)
-    hint = f"restart it, or replace it: `{replace_command(cluster, voter.id)}`"
-    return Warn(message, hint, code=Code.VOTER_DOWN)
+    replace_it = f"replace it: `{replace_command(cluster, voter.id)}`"
+    if status.state(voter) is State.CUT_OFF:
+        return Warn(message, f"restore its connection to the leader, or {replace_it}", code=Code.VOTER_CUT_OFF)
+    return Warn(message, f"restart it, or {replace_it}", code=Code.VOTER_DOWN)
 
 
 def describe_stalled_voter(cluster: str, status: ClusterStatus, voter: Member) -> Warn:
@@ -75,7 +77,7 @@ def describe_stalled_voter(cluster: str, status: ClusterStatus, voter: Member) -
     hint = f"check its disk, or replace it: `{replace_command(cluster, voter.id)}`"
     if status.state(voter) is State.DEFRAGMENTING:
         hint = "wait for the defragmentation to finish. If it never does, check the member's disk and restart it"
-    return Warn(_describe_voter_state(status, voter), hint, code=Code.MEMBER_STALLED)
+    return Warn(describe_voter_state(status, voter), hint, code=Code.MEMBER_STALLED)
 
 
 def describe_divergence(status: ClusterStatus, cluster: str) -> Warn | None:
@@ -117,16 +119,22 @@ def format_revisions(status: ClusterStatus) -> str:
     return "revisions: " + ", ".join(f"{m.name or m.id} {status.revisions[m.id]}" for m in members)
 
 
+def describe_voters(status: ClusterStatus) -> str:
+    """Say how many voters count, and describe each of the others."""
+    summary = f"{len(status.live_voters)}/{len(status.voters)} voters healthy"
+    return "; ".join(filter(None, (summary, describe_unhealthy_voters(status))))
+
+
 def describe_unhealthy_voters(status: ClusterStatus) -> str:
     """Describe each voter that is not known to be healthy. The result is empty if there is none."""
     groups = (FAILED, (State.DEFRAGMENTING,), (State.UP_VIA_LEADER,), (State.UNKNOWN,))
-    return "; ".join(_describe_voter_state(status, voter) for states in groups for voter in status.voters_in(*states))
+    return "; ".join(describe_voter_state(status, voter) for states in groups for voter in status.voters_in(*states))
 
 
 def unhealthy_voters_code(status: ClusterStatus) -> Code:
     """Return the reason code for a cluster in which at least one voter is not healthy."""
     if status.voters_in(*DISCONNECTED):
-        return Code.VOTER_DOWN
+        return Code.VOTER_DOWN if status.voters_in(State.DOWN) else Code.VOTER_CUT_OFF
     return Code.MEMBER_STALLED if status.voters_in(State.STALLED, State.DEFRAGMENTING) else Code.VOTER_UNREACHABLE
 
 
@@ -137,22 +145,29 @@ def describe_blocked_database(status: ClusterStatus, voter_id: str) -> str:
 
 
 def describe_failure(status: ClusterStatus, voter: Member) -> str:
-    """Return the state of a voter that has failed: "diverged", "stalled" or "down"."""
-    return {State.DIVERGED: "diverged", State.STALLED: "stalled"}.get(status.state(voter), "down")
+    """Return the state of a voter that has failed, as `memberflow status` shows it."""
+    return status.state(voter).name.lower().replace("_", " ")
 
 
-def _describe_voter_state(status: ClusterStatus, voter: Member) -> str:
+def describe_voter_state(status: ClusterStatus, voter: Member) -> str:
+    """Say why a voter does not count."""
     name, cause = voter.name or voter.label, status.unresponsive_reason(voter.id)
     match status.state(voter):
         case State.DIVERGED:
             revision = status.revisions.get(voter.id)
             return f"{name} has diverged" + ("" if revision is None else f" (revision {revision})")
-        case State.STALLED | State.DEFRAGMENTING if voter.id in status.blocked:
+        case State.DEFRAGMENTING:
+            return f"{name} applies no entries ({describe_blocked_database(status, voter.id)})"
+        case State.STALLED if voter.id in status.blocked:
             return f"{name} is stalled ({describe_blocked_database(status, voter.id)})"
         case State.STALLED:
             return f"{name} is stalled (it responds, but does not keep up with the log)"
-        case State.DOWN | State.CUT_OFF:
+        case State.DOWN:
             return f"{name} is down ({cause})"
+        case State.CUT_OFF:
+            return f"{name} is cut off (it responds to this worker, but the leader receives nothing from it)"
+        case State.UP_VIA_LEADER if voter not in status.voters_out_of_reach:
+            return f"{name} acknowledges entries, but is probably still applying its log ({cause})"
         case State.UP_VIA_LEADER:
             return f"{name} is up according to the leader, but this worker cannot reach it ({cause})"
     if backlog := _describe_backlog(status, voter):
@@ -190,9 +205,10 @@ def hint_for_down_voters(status: ClusterStatus, default_hint: str) -> str:
 def hint_for_unreachable_voters(status: ClusterStatus, voters: Collection[Member]) -> str:
     """Return the hint for voters that this worker cannot reach, or an empty string if there are none."""
     hints = []
-    if names := ", ".join(m.name or m.id for m in voters if _describe_backlog(status, m)):
-        hints.append(f"wait for {names} to catch up")
-    if names := ", ".join(m.name or m.id for m in voters if not _describe_backlog(status, m)):
+    starting = [m for m in voters if m.id in (*status.statuses, *status.listening) or _describe_backlog(status, m)]
+    if names := ", ".join(m.name or m.id for m in starting):
+        hints.append(f"wait for {names} to catch up, and check its log if it does not")
+    if names := ", ".join(m.name or m.id for m in voters if m not in starting):
         hints.append(f"add a reachable client URL for {names} to `endpoints` in the clusters file")
     return "; ".join(hints)
 

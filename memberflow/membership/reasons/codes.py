@@ -25,6 +25,14 @@ class Code(StrEnum):
     MEMBER_LISTS_DIFFER = "MemberListsDiffer"
     #: At least one voter is down.
     VOTER_DOWN = "VoterDown"
+    #: A voter responds to the worker, but the leader receives nothing from it.
+    VOTER_CUT_OFF = "VoterCutOff"
+    #: A voter has been running for less than `--min-uptime`, so `ok-to-stop` does not count it yet.
+    VOTER_RECENTLY_STARTED = "VoterRecentlyStarted"
+    #: A member's peer certificate has expired. Its connections keep working, but none can be made after a restart.
+    PEER_CERTIFICATE_EXPIRED = "PeerCertificateExpired"
+    #: A voter's uptime is unknown, so `ok-to-stop` cannot tell whether it keeps restarting.
+    UPTIME_UNKNOWN = "UptimeUnknown"
     #: The cluster has fewer voters than `min_voters`, as after a replacement that failed halfway.
     BELOW_MIN_VOTERS = "BelowMinVoters"
     #: A member is running, but does not keep up with the log. Its disk may be hung, or it is being defragmented.

@@ -6,7 +6,7 @@ import re
 import shutil
 import subprocess
 from collections.abc import Iterator
-from contextlib import AbstractContextManager, closing, contextmanager, suppress
+from contextlib import AbstractContextManager, ExitStack, closing, contextmanager, suppress
 from pathlib import Path
 from threading import Thread
 
@@ -104,3 +104,35 @@ def defragmenting(cluster: Cluster, member: LocalMember) -> Iterator[None]:
         eventually(lambda: b"etcd_disk_defrag_inflight 1" in loopback.get(metrics, timeout=3), "the defragmentation")
         yield
     request.join(30)
+
+
+@contextmanager
+def applying_its_log(cluster: Cluster, member: LocalMember) -> Iterator[None]:
+    """
+    Restart a follower, and let it receive the whole log but not apply it until the block exits.
+
+    It has missed a lease revocation, which etcd commits to the database at once, and that commit is held. The others
+    are frozen until the hold is in place.
+    """
+    cluster.single_use = True
+    member_id, others = cluster.id_of(member), [m for m in cluster.members if m is not member and m.process]
+    member.kill()
+    with closing(cluster.client(cluster.leader())) as client:
+        client.lease(60).revoke()
+    with ExitStack() as hold:
+        with ExitStack() as frozen:
+            for other in others:
+                other.freeze()
+                frozen.callback(other.thaw)
+            member.start()
+            member.wait_for_peer_port()
+            database = member.directory / "data" / "member" / "snap" / "db"
+            hold.enter_context(_held_syscalls(member, "fdatasync", f"-P{database}"))
+
+        def has_whole_log() -> bool:
+            progress = cluster.progress()
+            return progress[member_id].match == max(row.match for row in progress.values())
+
+        eventually(has_whole_log, f"{member.name} to receive the log")
+        yield
+    member.wait_until_serving()

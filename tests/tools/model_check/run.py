@@ -18,6 +18,8 @@ class Bound:
     faults_with_event: int
     sizes: tuple[int, ...] = (1, 2, 3, 4, 5)
     with_learner: bool = True
+    #: Whether to check only the worlds in which something is wrong and evidence is lost as well.
+    only_with_loss: bool = False
 
     def worlds(self) -> Iterator[tuple[World, bool]]:
         """Yield each world, and whether to check it under events."""
@@ -27,6 +29,8 @@ class Bound:
                 World(size, has_learner, version) for size in self.sizes for has_learner in {False, self.with_learner}
             ):
                 for world in worlds(shape, self.faults - reduction):
+                    if self.only_with_loss and not world.faults > world.fully_observed.faults > frozenset():
+                        continue
                     free = {Fault(Loss.HTTP)} if world.size == 3 else set()
                     yield world, len(world.faults - free) <= self.faults_with_event - reduction
 

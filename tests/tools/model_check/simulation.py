@@ -18,7 +18,7 @@ from memberflow.etcd.stubs import rpc_pb2
 from memberflow.membership.etcd import ConnectionConfig
 from memberflow.membership.reasons.etcd_errors import EtcdError, Kind
 from tools.model_check import oracle
-from tools.model_check.oracle import BLOCKED, SERVING, STARTING
+from tools.model_check.oracle import ACKNOWLEDGING, BLOCKED, NOT_SERVING_YET, SERVING, STARTING
 from tools.model_check.worlds import LEADER, LEARNER, ZOMBIE, Condition, Event, Flaw, Loss, World, name_of
 
 CLUSTER_ID = 0xC0FFEE
@@ -31,6 +31,10 @@ _REFUSING = (Condition.DEAD, Condition.NOT_STARTED)
 
 def client_url(member: int) -> str:
     return f"http://10.0.0.{member}:2379"
+
+
+def member_at(url: str) -> int:
+    return int(url.removeprefix("http://10.0.0.").partition(":")[0])
 
 
 def peer_url(member: int) -> str:
@@ -105,18 +109,23 @@ class Simulation:
     def resolve_again(self, urls: Iterable[str]) -> list[str]:
         return []
 
+    def accepts_connections(self, url: str, timeout: float) -> bool:
+        member = member_at(url)
+        self.scheduler.sleep(timeout if member in self._hidden else ROUND_TRIP)
+        return member not in self._hidden and self.world.conditions.get(member, Condition.DEAD) not in _REFUSING
+
     # ---- The network ----
 
     def _exchange(self, url: str, request: str, timeout: float, respond: Callable[[int], Any]) -> Any:
         """Return the member's response or the kind of error, and let the time pass that it takes."""
-        member, clock = int(url.removeprefix("http://10.0.0.").partition(":")[0]), self.scheduler
+        member, clock = member_at(url), self.scheduler
         deadline, condition = clock.time + timeout, self.world.conditions.get(member, Condition.DEAD)
         self.requests += 1
         if self.requests == self._at:
             self.interrupted = f"{request} at {name_of(member)}"
             self._begin_event()
         clock.sleep(ROUND_TRIP)
-        if member in self._hidden or condition in (Condition.FROZEN, *STARTING):
+        if member in self._hidden or condition in (Condition.FROZEN, *NOT_SERVING_YET):
             response = Kind.DeadlineExceeded
         elif condition in _REFUSING:
             response = Kind.Unreachable
@@ -144,13 +153,13 @@ class Simulation:
     # ---- Raft ----
 
     def _acknowledges(self, member: int) -> bool:
-        return self.world.conditions[member] in (*SERVING, *BLOCKED)
+        return self.world.conditions[member] in ACKNOWLEDGING
 
     def _answers_heartbeats(self, member: int) -> bool:
         """A hung disk blocks the raft loop as soon as there is an entry to write."""
         condition = self.world.conditions[member]
         is_idle = condition is Condition.HUNG_DISK and self._index == FIRST_INDEX and self._term == 2
-        return is_idle or condition in (*SERVING, *BLOCKED, *STARTING)
+        return is_idle or condition in (*ACKNOWLEDGING, *STARTING)
 
     def _is_majority(self, leader: int, test: Callable[[int], bool]) -> bool:
         world = self.world

@@ -28,6 +28,7 @@ class Condition(StrEnum):
     SNAPSHOT = "is receiving a snapshot over a slow link"
     REPLAYING = "is replaying the log"
     PROBED = "is replaying the log, but the link is so slow that the leader probes it"
+    UNAPPLIED = "has the whole log, but is still applying it"
     DIVERGED = "has diverged"
 
 
@@ -156,7 +157,7 @@ def _possible_faults(shape: World) -> Iterator[Fault]:
     yield from (Fault(c, (LEADER,)) for c in _LEADER_CONDITIONS if shape.size > 1 or c is not Condition.DIVERGED)
     yield from (Fault(kind, (m,)) for m in shape.members for kind in (Loss.HIDDEN, Flaw.CORRUPT))
     yield from (Fault(Flaw.UNDIALABLE, (m,)) for m in followers)
-    yield from (Fault(Flaw.PARTITION, pair) for pair in combinations(followers, 2))
+    yield from (Fault(Flaw.PARTITION, pair) for pair in combinations(shape.members, 2))
     yield from (Fault(page) for page in (Loss.DEBUG_VARS, Loss.METRICS, Loss.HTTP))
     yield Fault(Flaw.NOSPACE, (shape.members[-1],) if shape.has_learner else (LEADER,))
     if shape.version.startswith("3.6"):
