@@ -10,7 +10,7 @@ import typer
 
 from memberflow.cli.app import INSPECT, app, examples, run
 from memberflow.cli.options import Cluster, Json, Output, parse_duration_option
-from memberflow.cli.terminal import error_to_json, print_stdout, print_structured
+from memberflow.cli.terminal import error_to_json, print_hint, print_stderr, print_stdout, print_structured
 from memberflow.client.errors import DONE, REFUSED, UNAVAILABLE, USAGE, CommandError
 from memberflow.membership.reasons.lists import join_words
 

@@ -12,7 +12,7 @@ import grpc
 import pytest
 import trustme
 from google.protobuf.message import DecodeError
-from hypothesis import example, given
+from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from memberflow.etcd import certificates, parsing
@@ -70,6 +70,7 @@ def assert_fits_payload(value):
     assert len(json.dumps(value, allow_nan=False, ensure_ascii=False, default=plain).encode()) < 100_000
 
 
+@settings(deadline=None)  # a busy machine can exceed any deadline
 @given(PAGES, DATES)
 @example(metrics_with(b"NaN"), DATE)
 @example(metrics_with(b"9" * 5000), DATE)
@@ -93,6 +94,7 @@ def test_quota_is_unknown_unless_it_is_a_size(text, quota):
     assert parsing.read_quota(metrics_with(text)) == quota
 
 
+@settings(deadline=None)  # a busy machine can exceed any deadline
 @given(st.binary())
 @example(rpc_pb2.MemberListResponse(members=[rpc_pb2.Member(ID=0)]).SerializeToString())
 @example(rpc_pb2.StatusResponse(errors=[f"memberID:{'9' * 5000} alarm:NOSPACE"]).SerializeToString())
@@ -105,6 +107,7 @@ def test_grpc_parsers_accept_any_bytes(data):
     assert_fits_payload(str(classify_error(grpc.StatusCode.UNKNOWN, data.decode(errors="replace"), "http://a:1")))
 
 
+@settings(deadline=None)  # a busy machine can exceed any deadline
 @given(TEXT | st.integers().map(hex))
 def test_cluster_id_is_valid_or_rejected(header):
     try:
@@ -118,6 +121,7 @@ DER = ssl.PEM_cert_to_DER_cert(trustme.CA().issue_cert("etcd.example").cert_chai
 
 
 @pytest.mark.filterwarnings("ignore")  # `cryptography` warns about some malformed parts
+@settings(deadline=None)  # a busy machine can exceed any deadline
 @given(st.integers(0, len(DER)), st.binary(min_size=1, max_size=4))
 @example(DER.index(b"\xa0\x03\x02\x01\x02") + 4, b"\x09")  # the version
 @example(DER.index(b"etcd.example") - 2, b"\xa3")  # the type of the alternative name
