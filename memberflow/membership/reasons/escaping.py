@@ -1,4 +1,9 @@
-"""Escape untrusted text, such as member names and cancellation reasons, before it is displayed."""
+"""
+Make untrusted text harmless.
+
+What a member reports passes through a `sanitize_*` function once, where it is read, so that any message can contain it.
+The `escape_*` functions protect an output from text of other origins too, such as the reason for a cancellation.
+"""
 
 from __future__ import annotations
 
@@ -10,6 +15,30 @@ _MARKDOWN_SPECIAL = re.compile(r"([\\`*\[\]<>|~])")
 _COMMAND_LINE_FLAG = re.compile(r"(?<![\w-])--[a-z][a-z-]*")
 # A command in backticks. One that touches other text is escaped, since its backticks could pair up with others.
 _CODE_SPAN = re.compile(r"(?<![^ (])(`[^`]+`)(?![^ .,;:)])")
+# Characters that a shell, a terminal or a comma-separated list could interpret. A leading "-" would start an option.
+_UNSAFE_IN_WORD = re.compile(r"^[^A-Za-z0-9]|[^A-Za-z0-9._@:+-]")
+_UNSAFE_IN_URL = re.compile(r"^[^A-Za-z0-9]|[^A-Za-z0-9._@:/%\[\]-]")
+# More than any valid name or URL has, so that a truncated one is never valid.
+_MAX_LENGTH = 500
+
+
+def sanitize_word(text: str) -> str:
+    """
+    Percent-encode the unsafe characters of a name or a version: `m3;rm` becomes `m3%3Brm`.
+
+    A valid name is unchanged, and an invalid one stays invalid.
+    """
+    return _UNSAFE_IN_WORD.sub(_percent_encode, _truncate(text))
+
+
+def sanitize_url(url: str) -> str:
+    """Percent-encode the unsafe characters of a URL. A valid URL is unchanged, and an invalid one stays invalid."""
+    return _UNSAFE_IN_URL.sub(_percent_encode, _truncate(url))
+
+
+def sanitize_prose(text: str) -> str:
+    """Reduce an error message or a certificate's name to one printable line that cannot pass for a command."""
+    return escape_control_chars(_truncate(text)).replace("`", "'")
 
 
 def escape_control_chars(text: str, *, lines: bool = False) -> str:
@@ -36,3 +65,11 @@ def escape_markdown(text: str) -> str:
 
 def _escape_char(character: str) -> str:
     return character.encode("unicode_escape").decode("ascii")
+
+
+def _percent_encode(match: re.Match[str]) -> str:
+    return "".join(f"%{byte:02X}" for byte in match[0].encode(errors="surrogatepass"))
+
+
+def _truncate(text: str) -> str:
+    return text if len(text) <= _MAX_LENGTH else f"{text[:_MAX_LENGTH]}..."
