@@ -57,6 +57,34 @@ def test_setup_uses_etcdctl_variables(machine, cluster):
     assert (again.code, f"prod is already in {machine.file}" in again.stdout) == (0, True), again
 
 
+def test_setup_takes_etcdctl_flags_and_forgets_failed_attempts(machine, cluster):
+    """The worker keeps running between the attempts, and has seen the first one's address."""
+    machine.env = {name: value for name, value in machine.env.items() if not name.startswith("ETCDCTL_")}
+    access, dead = cluster.access, f"127.0.0.1:{free_port()}"
+    flags = (
+        "--cacert",
+        str(access.ca),
+        "--cert",
+        str(access.cert),
+        "--key",
+        str(access.key),
+        f"--user=root:{PASSWORD}",
+    )
+    assert f"{dead}: connection refused" in machine.run("setup", "prod", "--endpoints", dead, *flags).stderr
+    good = ("setup", "prod", "--endpoints", access.endpoints[0], *flags)
+    for mistake, message in (
+        (("--cacert", "/no/ca.crt"), "cannot read /no/ca.crt"),
+        (("--endpoints", "http://127.0.0.1:1"), "must not mix http and https"),
+        (("--key", ""), "cert and key must be set together"),
+    ):
+        result = machine.run(*good, *mistake)
+        assert (result.code, message in result.stderr, dead in result.stderr) == (2, True, False), result
+    result = machine.run(*good)
+    assert (result.code, "using the options." in result.stdout) == (0, True), result
+    again = machine.run(*good)
+    assert (again.code, "the connection options are ignored" in again.stderr) == (0, True), again
+
+
 def test_failed_setup_restores_clusters_file(machine, cluster):
     """The same command succeeds once the cause is fixed."""
     machine.file.parent.mkdir()
