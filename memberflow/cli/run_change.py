@@ -258,6 +258,7 @@ def _follow_up_hint(outcome: Outcome) -> str | None:
 def outcome_to_json(outcome: Outcome) -> dict[str, Any]:
     """Return the outcome as a JSON object without null fields. `member_id` is always present, and may be null."""
     fields = outcome.model_dump(mode="json", exclude_none=True)
+    fields["warnings"] = [keep_options(warning) for warning in outcome.warnings]
     if outcome.hint:
         fields["hint"] = keep_options(outcome.hint)
     return {**outcome.model_dump(include={"cluster", "member", "member_id"}), **fields}
@@ -295,6 +296,10 @@ def describe_outcome(outcome: Outcome) -> str:
     is_voter = outcome.member in outcome.voters or outcome.member_id in outcome.voters
     changes = pluralize(len(outcome.changes), "change")
     text = _RESULTS[kind].format(**names, role="voter" if is_voter else "learner", changes=changes)
+    if kind == "replaced" and not outcome.attempts:
+        text = f"No changes: {old} was already replaced with {outcome.member} in {outcome.cluster}"
+    if operation == "replace" and kind in ("promoted", "already-voter"):
+        text = f"Nothing to remove: {old} is not a member. {text}"
     if kind == "added" and "remove" in outcome.seconds:  # a replacement that removes the old member first
         text = f"Removed {old}. {text}"
     total = outcome.seconds.get("total")

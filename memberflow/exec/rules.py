@@ -26,6 +26,7 @@ from memberflow.membership.model.verdicts import Wait
 from memberflow.membership.names import is_same_host, is_valid_name
 from memberflow.membership.reasons.codes import Code
 from memberflow.membership.reasons.commands import format_command
+from memberflow.membership.reasons.documentation import Section
 from memberflow.membership.reasons.failures import TIMEOUTS, Failure
 from memberflow.membership.reasons.reason import Reason
 from memberflow.membership.rules.cluster import wait_if_unstable
@@ -327,7 +328,7 @@ def _wait_if_peer_lacks_tls(observed: Observation, status: ClusterStatus) -> Wai
         if url := next((url for url in member.peer_urls if not url.lower().startswith("https:")), None):
             message = f"this machine's peer URL uses https, but nothing would authenticate {member.label} at {url}"
             hint = (
-                "move every member to https first (docs/maintenance.md#from-http-to-https). If `etcdctl member list` "
+                f"move every member to https first (see {Section.FROM_HTTP_TO_HTTPS}). If `etcdctl member list` "
                 "does not show that URL, another client of the Temporal namespace is forging responses"
             )
             return Wait(message, hint, code=Failure.INSECURE_PEER_URL)

@@ -63,6 +63,19 @@ def is_same_host(name: str, other: str) -> bool:
     return short == long or (bool(short) and long.startswith(f"{short}."))
 
 
+def is_misspelling(typed: str, name: str) -> bool:
+    """
+    Return whether `typed` differs from `name` only in case, punctuation or the order of its letters.
+
+    A different letter or digit usually names another member, and suggesting that one could get the wrong one removed.
+    """
+
+    def letters_and_numbers(text: str) -> tuple[list[str], list[str]]:
+        return sorted(re.findall(r"[^\W\d_]", text.lower())), re.findall(r"\d+", text)
+
+    return typed != name and is_valid_name(name) and letters_and_numbers(typed) == letters_and_numbers(name)
+
+
 def is_valid_name(value: str) -> bool:
     """Return whether `check_name` would accept this name."""
     return len(value) <= MAX_NAME_LENGTH and _VALID_NAME.fullmatch(value) is not None

@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from difflib import get_close_matches
-from types import MappingProxyType
+from collections.abc import Callable
 
 from pydantic import ValidationError
 
@@ -25,29 +23,30 @@ _MAX_ERRORS = 5
 _MAX_TEXT_LENGTH = 300
 
 
-def format_validation_error(error: ValidationError, known_keys: Mapping[str, str] = MappingProxyType({})) -> str:
+Location = tuple[int | str, ...]
+
+
+def format_validation_error(error: ValidationError, suggest: Callable[[Location], str] = lambda _: "") -> str:
     """
     Format the first few validation errors as `field: message`, separated by semicolons.
 
-    `known_keys` maps each valid key to its full path. If an unknown key resembles one of them, that path is suggested.
+    `suggest` returns advice for the unknown key at a location, or an empty string.
     """
     errors = error.errors(include_url=False, include_input=False)
     # An invalid item also makes its list too short. Report only the item's own error.
     parent_locations = {e["loc"][:-1] for e in errors}
     relevant = [e for e in errors if not (e["type"] == "too_short" and e["loc"] in parent_locations)]
-    messages = [_format_error(e["loc"], e["type"], e["msg"], known_keys) for e in relevant[:_MAX_ERRORS]]
+    messages = [_format_error(e["loc"], e["type"], e["msg"], suggest) for e in relevant[:_MAX_ERRORS]]
     if len(relevant) > _MAX_ERRORS:
         messages.append(f"and {len(relevant) - _MAX_ERRORS} more")
     return "; ".join(messages)
 
 
-def _format_error(location: tuple[int | str, ...], error_type: str, message: str, known_keys: Mapping[str, str]) -> str:
+def _format_error(location: Location, error_type: str, message: str, suggest: Callable[[Location], str]) -> str:
     field = "".join(f"[{part}]" if isinstance(part, int) else f".{part}" for part in location if part != "[key]")
     text = _truncate(_MESSAGE_BY_ERROR_TYPE.get(error_type, message.removeprefix("Value error, ")))
-    if error_type == "extra_forbidden" and (
-        matches := get_close_matches(str(location[-1])[:_MAX_TEXT_LENGTH], known_keys, 1)
-    ):
-        text += f" (did you mean {known_keys[matches[0]]}?)"
+    if error_type == "extra_forbidden" and (advice := suggest(location)):
+        text += f" ({advice})"
     return f"{_truncate(escape_control_chars(field.lstrip('.')))}: {text}" if field else text
 
 

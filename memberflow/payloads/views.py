@@ -9,8 +9,8 @@ from typing import Literal
 from memberflow.membership.config.duration import format_duration
 from memberflow.membership.model.status import SyncProgress
 from memberflow.membership.reasons.codes import Code
+from memberflow.membership.reasons.documentation import runbook_heading
 from memberflow.membership.reasons.escaping import escape_markdown
-from memberflow.membership.reasons.failures import runbook_link
 from memberflow.membership.reasons.reason import Reason
 from memberflow.payloads.ids import APPLY
 from memberflow.payloads.outcomes import Outcome
@@ -183,7 +183,7 @@ def _render_outcome(outcome: Outcome) -> list[str]:
     if outcome.hint:
         lines += ["", f"**Next:** {escape_markdown(outcome.hint)}"]
     if outcome.failure:
-        lines += ["", f"**Runbook:** `{runbook_link(outcome.failure)}`"]
+        lines += ["", f'**Runbook:** section "{runbook_heading(outcome.failure)}"']
     return lines
 
 

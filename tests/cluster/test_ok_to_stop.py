@@ -119,7 +119,7 @@ def test_peer_urls_move_from_http_to_https(harness, tmp_path):
     cluster.single_use = True
     members = list(cluster.members)
     join = ("join", cluster.name, "etcd-4", "--peer-url", f"https://127.0.0.1:{free_port()}", "--dry-run")
-    assert "docs/maintenance.md" in harness.run(*join).stdout
+    assert "From http to https" in harness.run(*join).stdout
     with WriteLoad(cluster) as load:
         for member in members:
             stop_when_allowed(cluster, member)

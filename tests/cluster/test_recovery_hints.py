@@ -35,7 +35,7 @@ def test_hints_repair_a_corrupt_alarm_that_blames_the_majority(harness, tmp_path
     status, new = status_json(harness, cluster), cluster.new_member()
     hint = warning(status, Code.VOTERS_DIVERGED)["hint"]
     assert warning(status, Code.ALARM_ACTIVE)["hint"] == hint
-    assert cluster.remove(odd.name).wait().json["hint"] == hint
+    assert cluster.remove(odd.name).wait().json["hint"] == hint.replace("--force", "--force --json")
     assert cluster.replace(odd.name, new).wait().json["hint"] == hint
 
     snapshot, remove, disarm, join = (shlex.split(command) for command in re.findall(r"`(.*?)`", hint))

@@ -85,7 +85,7 @@ async def test_replacement_keeps_a_member_that_takes_the_missing_name(make_scena
     scenario.cluster.sync()
     scenario.cluster.promote(foreign.id)
     scenario.cluster.start(next(m.id for m in scenario.cluster.members.values() if not m.name), "etcd-9")
-    assert (await replacement.result()).outcome == "replaced"
+    assert (await replacement.result()).outcome == "already-voter"
     assert scenario.member("etcd-7")
 
 
@@ -152,5 +152,5 @@ async def test_partial_replacement_without_history_needs_ignore_missing(make_sce
     code, outcome = await failure(await scenario.replace("etcd-7"))
     assert (code, "--ignore-missing" in (outcome.hint or ""), scenario.applied) == ("MemberNotFound", True, ["add"])
     fields = {"cluster": scenario.name, "old": "etcd-7", "name": "etcd-9", "peer_urls": (url("etcd-9"),)}
-    assert (await (await scenario.start(ReplaceRequest(**fields, ignore_missing=True))).result()).outcome == "replaced"
+    assert (await (await scenario.start(ReplaceRequest(**fields, ignore_missing=True))).result()).outcome == "promoted"
     assert scenario.applied == ["add", "promote"]

@@ -7,7 +7,7 @@ import shlex
 import pytest
 import typer
 
-from memberflow.cli import command_line
+from memberflow.cli import command_line, terminal
 from memberflow.cli.command_line import command_line_text, keep_options
 from memberflow.cli.main import app
 from memberflow.cli.terminal import error_to_json, print_hint
@@ -71,3 +71,18 @@ def test_text_and_json_hints_keep_options_and_fill_in_the_peer_url(typed, capsys
     print_hint(hint)
     assert capsys.readouterr().err == f"Next: run:\n  {command}\n"
     assert error_to_json(CommandError(USAGE, "no", hint))["hint"] == f"run: `{command}`"
+
+
+@pytest.mark.parametrize("credentials", ["--user root:secret", "--user=root --password=secret"])
+def test_passwords_are_dropped(typed, credentials):
+    typed(f"setup prod --endpoints https://root:secret@a:1 {credentials}")
+    assert command_line_text() == "memberflow setup prod --endpoints https://a:1 --user root"
+
+
+def test_wrapped_command_keeps_its_words(monkeypatch, capsys):
+    command = format_command("join", "p", "m", env_file="a file with a long name", peer_url=["http://[::1]:2380"])
+    for width in range(20, 80):
+        monkeypatch.setattr(terminal, "terminal_width", lambda _, width=width: width)
+        print_hint(f"run: `{command}`")
+        printed = capsys.readouterr().err.removeprefix("Next: run:")
+        assert shlex.split(printed.replace("\\\n", "")) == shlex.split(command)

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from itertools import combinations
-from urllib.parse import urlsplit
 
 from memberflow.membership.model.status import ClusterStatus, Member
 from memberflow.membership.model.verdicts import Warn
-from memberflow.membership.names import host_port_of, is_loopback, is_unspecified
+from memberflow.membership.names import host_port_of, try_parse_url
 from memberflow.membership.reasons.codes import Code
+from memberflow.membership.reasons.commands import format_etcdctl
 from memberflow.membership.reasons.lists import join_words
 
 
@@ -58,12 +59,14 @@ def _warn_unreachable_peer_url(member: Member, peers: list[Member], *, from_all_
 
 def member_update_command(voter: Member) -> str:
     """Return the command that tells the cluster a voter's new peer URL, with a placeholder if that is unknown."""
-    return f"etcdctl member update {voter.id} --peer-urls={_guess_peer_url(voter) or 'URL'}"
+    return format_etcdctl("member", "update", voter.id, f"--peer-urls={_guess_peer_url(voter) or 'URL'}")
 
 
 def _guess_peer_url(member: Member) -> str | None:
     """Infer a moved member's new peer URL from its client URLs. Return None unless they have exactly one other host."""
-    peer_url = urlsplit(member.peer_urls[0])
-    routable_urls = (url for url in member.client_urls if not is_loopback(url) and not is_unspecified(url))
-    hosts = {urlsplit(url).netloc.rpartition(":")[0] for url in routable_urls} - {peer_url.netloc.rpartition(":")[0]}
-    return f"{peer_url.scheme}://{hosts.pop()}:{peer_url.port}" if len(hosts) == 1 else None
+    peer = try_parse_url(member.peer_urls[0])
+    if peer is None:
+        return None
+    clients = filter(None, map(try_parse_url, member.client_urls))
+    hosts = {client.host for client in clients if not client.is_loopback and not client.is_unspecified} - {peer.host}
+    return str(replace(peer, host=hosts.pop())) if len(hosts) == 1 else None

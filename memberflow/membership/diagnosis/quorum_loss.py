@@ -4,8 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
+from memberflow.membership.diagnosis.wording import save_snapshot_command
 from memberflow.membership.model.member_env import build_member_env
 from memberflow.membership.model.status import Member, quorum
+from memberflow.membership.reasons.documentation import Section
 from memberflow.membership.reasons.errors import ClusterUnreachable
 
 
@@ -37,8 +39,8 @@ def quorum_loss_error(members: tuple[Member, ...], unresponsive: Mapping[str, st
     recovery = "restore a snapshot"
     if survivor := next((m for m in voters if m.id not in unresponsive and m.client_urls), None):
         recovery = (
-            f"save the copy on {survivor.name} now with `etcdctl --endpoints={survivor.client_urls[0]} snapshot save "
-            "etcd.db`, then follow the runbook to recover the cluster from it"
+            f"save the copy on {survivor.name} now with `{save_snapshot_command(survivor.client_urls, 'etcd.db')}`, "
+            f"then follow {Section.LAST_SURVIVOR}"
         )
     error.hint = (
         "check the machines of these voters, which may be running but unreachable from this worker. If they are down, "

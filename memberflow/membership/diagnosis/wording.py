@@ -8,8 +8,8 @@ from memberflow.membership.model.status import DISCONNECTED, FAILED, ClusterStat
 from memberflow.membership.model.verdicts import Warn
 from memberflow.membership.names import is_valid_name, try_parse_url
 from memberflow.membership.reasons.codes import Code
-from memberflow.membership.reasons.commands import format_command
-from memberflow.membership.reasons.failures import Failure, runbook_link
+from memberflow.membership.reasons.commands import format_command, format_etcdctl
+from memberflow.membership.reasons.documentation import Section
 from memberflow.membership.reasons.lists import join_words
 
 LATENCY_LIMIT = "the round trip from the worker must not exceed 0.4 s"
@@ -21,7 +21,27 @@ FREE_SPACE_HINT = (
 
 def replace_command(cluster: str, old_id: str, name: str = "NAME", peer_urls: Iterable[str] = ("URL",)) -> str:
     """Return the command that replaces a member. It has the ID, which also works if the name or URL is reused."""
-    return format_command("replace", cluster, old_id, name, peer_url=peer_urls)
+    return format_command("replace", cluster, old_id, name, peer_url=[_or_placeholder(url) for url in peer_urls])
+
+
+def join_command(cluster: str, name: str = "NAME", peer_urls: Iterable[str] = ("URL",)) -> str:
+    """Return the command that adds a member."""
+    return format_command("join", cluster, name, peer_url=[_or_placeholder(url) for url in peer_urls])
+
+
+def save_snapshot_command(client_urls: Iterable[str], file: str) -> str:
+    """Return the command that saves a snapshot from the first valid one of a member's client URLs."""
+    url = next(filter(try_parse_url, client_urls), "URL")
+    return format_etcdctl(f"--endpoints={url}", "snapshot", "save", file)
+
+
+def _or_placeholder(url: str) -> str:
+    return url if try_parse_url(url) else "URL"
+
+
+def selector_of(member: Member) -> str:
+    """Return the argument that selects a member in a suggested command: its name if that is valid, or else its ID."""
+    return member.name if is_valid_name(member.name) else member.id
 
 
 def hint_for_corrupt_alarm(status: ClusterStatus, cluster: str) -> str:
@@ -46,8 +66,7 @@ def hint_for_foreign_learner(cluster: str, status: ClusterStatus, learner: Membe
     """Return the commands that finish the join of an abandoned learner, or remove the learner if it is down."""
     remove_hint = f"remove it with `memberflow remove {cluster} {learner.id}`"
     if not learner.name:
-        url = next(filter(try_parse_url, learner.peer_urls), "URL")
-        return f"finish its join with `memberflow join {cluster} NAME --peer-url {url}`, or {remove_hint}"
+        return f"finish its join with `{join_command(cluster, peer_urls=learner.peer_urls)}`, or {remove_hint}"
     progress = status.progress.get(learner.id)
     if learner.id not in status.statuses and (progress is None or progress.state == "StateProbe"):
         return f"{remove_hint}, since it is unresponsive"
@@ -87,7 +106,7 @@ def describe_divergence(status: ClusterStatus, cluster: str) -> Warn | None:
     revisions = format_revisions(status)
     if status.lacks_revision_majority:
         message = f"the voters' data has diverged, and no majority agrees on a revision ({revisions})"
-        hint = f"decide which members have the right data, as described in {runbook_link(Failure.DATA_DIVERGED)}"
+        hint = f"decide which members have the right data, as described in {Section.DATA_DIVERGED}"
         return Warn(message, hint, code=Code.VOTERS_DIVERGED)
     # The leader comes first, because new members copy its data.
     odd = sorted(_members_by_id(status, status.diverged), key=lambda m: (m.id != status.leader, m.name))
@@ -105,10 +124,10 @@ def _hint_for_diverged_voter(status: ClusterStatus, cluster: str, voter: Member)
         )
     conflicts = status.health.revision_conflicts if status.health else ()
     if any(ahead == voter.id and behind not in status.diverged for behind, ahead in conflicts):
-        url = next(filter(try_parse_url, status.endpoints_of(voter.id)), "URL")
+        command = save_snapshot_command(status.endpoints_of(voter.id), f"{voter.id}.db")
         return (
             f"{name} is ahead, so it may have writes that the others lack. Save them first with "
-            f"`etcdctl --endpoints={url} snapshot save {voter.id}.db`. Then {hint}"
+            f"`{command}`. Then {hint}"
         )
     return hint
 

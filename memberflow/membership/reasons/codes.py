@@ -33,6 +33,8 @@ class Code(StrEnum):
     PEER_CERTIFICATE_EXPIRED = "PeerCertificateExpired"
     #: A voter's uptime is unknown, so `ok-to-stop` cannot tell whether it keeps restarting.
     UPTIME_UNKNOWN = "UptimeUnknown"
+    #: A member joins while a voter is down. If that voter will not return, it should be replaced instead.
+    DEAD_VOTER_REMAINS = "DeadVoterRemains"
     #: The cluster has fewer voters than `min_voters`, as after a replacement that failed halfway.
     BELOW_MIN_VOTERS = "BelowMinVoters"
     #: A member is running, but does not keep up with the log. Its disk may be hung, or it is being defragmented.

@@ -21,3 +21,8 @@ def format_command(*words: str, **options: str | bool | Iterable[str] | None) ->
         elif value:
             line += [word for item in ([value] if isinstance(value, str) else value) for word in (flag, item)]
     return shlex.join(line)
+
+
+def format_etcdctl(*words: str) -> str:
+    """Return an etcdctl command line in which every word is quoted for a POSIX shell."""
+    return shlex.join(["etcdctl", *words])

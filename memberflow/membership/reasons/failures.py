@@ -137,9 +137,3 @@ TIMEOUTS = frozenset(
         Failure.FOREIGN_LEARNER,
     }
 )
-
-
-def runbook_link(failure: str) -> str:
-    """Return the link to the runbook section for a failure. Codes that are not a `Failure` share one section."""
-    anchor = failure.lower() if failure in set(Failure) else "other-errors"
-    return f"docs/runbook.md#{anchor}"

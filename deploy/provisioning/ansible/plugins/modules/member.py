@@ -207,7 +207,8 @@ def main() -> None:
         operation = output["workflow_id"].split(":")[2]
         env_args = ["env", params["cluster"], params["name"], "--operation", operation]
         extra_results["member_env"] = run_memberflow(module, *env_args)
-    changed = output["outcome"] not in ("already-voter", "already-removed")
+    was_replaced = output["outcome"] == "replaced" and not output["attempts"]
+    changed = output["outcome"] not in ("already-voter", "already-removed") and not was_replaced
     module.exit_json(changed=changed, outcome=output["outcome"], diff=diff, **extra_results)
 
 

@@ -1,0 +1,126 @@
+"""Hints must lead the right way."""
+
+from __future__ import annotations
+
+import ast
+import re
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+from status_builders import (
+    NEW_URL,
+    cluster,
+    context,
+    join_checks,
+    removal_checks,
+    replace_checks,
+    replace_request,
+    verdicts,
+    voter,
+)
+
+from memberflow.cli.run_change import describe_outcome
+from memberflow.clusters import parse_clusters_file
+from memberflow.membership.config.policy import Policy
+from memberflow.membership.names import is_misspelling
+from memberflow.membership.reasons.codes import Code
+from memberflow.membership.reasons.documentation import Section
+from memberflow.membership.rules.cluster import check_voter_count
+from memberflow.membership.rules.guards import evaluate_stop
+from memberflow.membership.rules.stop import StopRequest
+from memberflow.payloads.outcomes import Outcome
+
+ROOT = Path(__file__).parents[2]
+
+
+@pytest.mark.parametrize("typed", ["etcd13", "ETCD-13", "etcd_13", "ectd-13", "13-etcd", "Ectd.13"])
+def test_case_punctuation_and_order_of_letters_are_misspellings(typed):
+    assert is_misspelling(typed, "etcd-13")
+
+
+@pytest.mark.parametrize("typed", ["etcd-31", "etcd-1", "etcd-1-3", "etcd-013", "etcd-14", "etc-13", "etcd-13a"])
+def test_other_digits_or_letters_name_another_member(typed):
+    assert not is_misspelling(typed, "etcd-13")
+
+
+@pytest.mark.parametrize(
+    ("name", "url", "old"),
+    [("etcd-9", NEW_URL, "etcd-3"), ("etcd-3", NEW_URL, "3"), ("etcd-9", voter(3).peer_urls[0], "3")],
+)
+def test_typo_gets_near_match_instead_of_ignore_missing(name, url, old):
+    """The command has the ID if a name would be refused."""
+    [typo] = verdicts(replace_checks(cluster(3, down=("3",)), replace_request("etcd3", name, url)))
+    assert typo.hint == f"did you mean etcd-3? If so, run: `memberflow replace prod {old} {name} --peer-url {url}`"
+
+
+def test_successor_is_not_suggested_as_the_old_member():
+    [missing] = verdicts(replace_checks(cluster(3), replace_request("etcd3", "etcd-3", voter(3).peer_urls[0])))
+    assert "did you mean" not in missing.hint
+
+
+def test_remove_and_ok_to_stop_offer_near_matches():
+    [typo] = verdicts(removal_checks(cluster(3), context(), "Etcd3", force=True))
+    assert typo.hint == "did you mean etcd-3? If so, run: `memberflow remove prod etcd-3 --force`"
+    [typo] = verdicts(removal_checks(cluster(3, replace(voter(4), name="etcd.3")), context(), "etcd3"))
+    assert typo.hint == "did you mean etcd-3 or etcd.3?"
+    stop = evaluate_stop(cluster(3), StopRequest(cluster="prod", members=("etcd3",)))
+    assert stop.hint == "did you mean etcd-3?"
+
+
+@pytest.mark.parametrize(
+    ("kind", "attempts", "text"),
+    [
+        ("replaced", {"add": 1}, "Replaced a with b in p."),
+        ("replaced", {}, "No changes: a was already replaced with b in p."),
+        ("promoted", {"add": 1}, "Nothing to remove: a is not a member. Added b to p as a voter."),
+        ("already-voter", {}, "Nothing to remove: a is not a member. b is already a voter in p."),
+    ],
+)
+def test_result_of_a_replacement_says_what_happened(kind, attempts, text):
+    ids = {"workflow_id": "memberflow:p:replace:b", "run_id": ""}
+    assert (
+        describe_outcome(Outcome(cluster="p", member="b", old_member="a", outcome=kind, attempts=attempts, **ids))
+        == text
+    )
+
+
+@pytest.mark.parametrize("voters", [3, 5])
+def test_join_beside_a_dead_voter_suggests_replacing_it(voters):
+    """With three voters the join would wait, and with five it would succeed."""
+
+    def hints(checks):
+        return [verdict.hint for verdict in verdicts(checks) if verdict.code == Code.DEAD_VOTER_REMAINS]
+
+    degraded = cluster(voters, down=("3",))
+    [hint] = hints(join_checks(degraded, context()))
+    assert f"`memberflow replace prod 3 etcd-9 --peer-url {NEW_URL}`" in hint
+    assert hints(replace_checks(degraded)) == hints(join_checks(cluster(voters), context())) == []
+
+
+def test_small_cluster_is_told_to_grow_not_to_lower_min_voters():
+    [warning] = verdicts(check_voter_count(cluster(1), Policy(), "prod"))
+    assert warning.hint == "add a member: `memberflow join prod NAME --peer-url URL`"
+
+
+def test_top_level_policy_table_names_the_right_one():
+    [error] = parse_clusters_file('[policy]\ncluster_id = "a"').errors.values()
+    assert error == "policy: unknown key (did you mean the table [clusters.NAME.policy]?)"
+
+
+@pytest.mark.parametrize("section", Section, ids=lambda section: section.name)
+def test_section_named_in_a_hint_exists(section):
+    title, heading = section.value
+    pages = (path.read_text() for path in (ROOT / "docs").glob("*.md"))
+    [page] = [text for text in pages if text.startswith(f"# {title}\n")]
+    assert re.search(rf"^##+ {re.escape(heading)}$", page, re.MULTILINE)
+
+
+def test_messages_refer_to_the_documentation_only_through_sections():
+    """The pages are not installed, so a path is of no use, and any other reference would go unchecked."""
+    sources = [path for name in ("memberflow", "activities", "workflows") for path in (ROOT / name).rglob("*.py")]
+    for path in (*sources, ROOT / "worker.py"):
+        nodes = list(ast.walk(ast.parse(path.read_text())))
+        docstrings = {node.value for node in nodes if isinstance(node, ast.Expr)}
+        texts = [str(node.value) for node in nodes if isinstance(node, ast.Constant) and node not in docstrings]
+        assert [text for text in texts if re.search(r"\w\.md\b|\bthe (runbook|README)", text)] == [], path
