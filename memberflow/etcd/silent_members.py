@@ -7,7 +7,7 @@ needs positive evidence. If a request here fails, the member's state stays unkno
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass
 from functools import partial
 from itertools import compress
@@ -82,17 +82,20 @@ def find_blocked(
 
 
 def find_listening(
-    status: ClusterStatus, failed_urls: Collection[str], accepts: Callable[[str, float], bool], scheduler: Scheduler
+    status: ClusterStatus,
+    failed_urls: Collection[str],
+    owners: Mapping[str, str],
+    accepts: Callable[[str, float], bool],
+    scheduler: Scheduler,
 ) -> tuple[str, ...]:
     """
     Return the IDs of the unresponsive voters that may be running, and that accept a connection at one of `failed_urls`.
 
     etcd listens on its client port from the start, but serves it only once it has applied its log (`serve` in
-    server/embed/serve.go). A URL that no member advertises, such as a configured one, may belong to any of them.
+    server/embed/serve.go). `owners` has the ID of the member last known at each URL. Any other URL may be anybody's.
     """
-    advertised = {url for m in status.members for url in m.client_urls}
     candidates = {
-        m.id: {url for url in failed_urls if url in m.client_urls or url not in advertised}
+        m.id: {url for url in failed_urls if url in m.client_urls or owners.get(url, m.id) == m.id}
         for m in status.voters_in(State.UNKNOWN, State.UP_VIA_LEADER)
         if m.id not in status.statuses
     }

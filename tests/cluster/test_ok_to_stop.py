@@ -163,7 +163,7 @@ def test_voter_in_a_crash_loop_never_counts(harness):
     assert ask(cluster, leader.name, "--timeout", "20s") == (0, None)
     result = harness.run("ok-to-stop", cluster.name, leader.name, "--json")
     assert (result.code, result.json.get("reason_code")) == (5, Code.VOTER_RECENTLY_STARTED), result
-    assert crashing.name in result.json["reason"]
+    assert crashing.name in result.json["error"]
     assert harness.run("ok-to-stop", cluster.name, leader.name, "--min-uptime", "5s", "--timeout", "30s").code == 0
 
 
