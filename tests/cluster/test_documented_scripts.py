@@ -39,6 +39,7 @@ def run_restart_loop(page, cluster, lost=None):
             names = {host: member.name for host, member in members.items()}
             names |= {"prod": cluster.name, "10m": "1s" if lost in stopped else "60s"}
             arguments = [names.get(word, word) for word in words[words.index("memberflow") + 1 :]]
+            arguments += ["--min-uptime=0s"] if "ok-to-stop" in arguments else []
             return cluster.harness.run(*arguments, timeout=120).code
         [member] = [members[word] for word in words if word in members]
         if {"stop", "delete"} & {*words}:
