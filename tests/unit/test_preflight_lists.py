@@ -34,6 +34,7 @@ SITUATIONS = [
     (Failure.AMBIGUOUS_MEMBER, cluster(5), replace(REPLACE, peer_urls=voter(3).peer_urls), {}),
     ("PermissionDenied", cluster(), JOIN, {"access_refusal": Refuse("denied", code="PermissionDenied")}),
     (Code.VOTER_DOWN, cluster(5, down=("5",)), JOIN, {}),
+    (Code.DEAD_VOTER_REMAINS, cluster(5, down=("5",)), JOIN, {}),
     (Code.NAME_MISMATCH, JOINED, replace(JOIN, name="ETCD-9"), {"member_id": NEW_ID}),
     (Failure.NAME_CONFLICT, cluster(), replace(JOIN, name="etcd-2"), {}),
     (Code.SUSPICIOUS_PEER_URL, cluster(), replace(JOIN, peer_urls=("http://10.0.0.9:2379",)), {}),
