@@ -74,11 +74,12 @@ def prepare_machine(bare_debian, dist, harness, cluster, member, metrics):
     """Write the user data's files for this member, without TLS, and return the script of its first boot."""
     installed = bare_debian.install("systemd-sysv", "dbus", "python3", "curl")
     assert installed.code == 0, installed
-    variables = {"CLUSTER": cluster, "TEMPORAL_ADDRESS": harness.server.address, "EXEC_OPTIONS": ""}
+    variables = {"CLUSTER": cluster, "TEMPORAL_CONFIG_FILE": "/etc/etcd/temporal.toml", "EXEC_OPTIONS": ""}
     assert list(variables) == re.findall(r"^(?!ETCD_)(\w+)=", FILES[ENV_FILE], re.MULTILINE)
     variables["ETCD_LISTEN_METRICS_URLS"] = f"http://{metrics}"
     files = {
         ENV_FILE: "".join(f"{key}={value}\n" for key, value in variables.items()),
+        variables["TEMPORAL_CONFIG_FILE"]: f'[profile.default]\naddress = "{harness.server.address}"\n',
         UNIT: FILES[UNIT].replace("127.0.0.1:2381", metrics),
         "/var/lib/cloud/data/instance-id": f"{member.name.removeprefix('etcd-')}\n",
     }

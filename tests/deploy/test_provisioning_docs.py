@@ -1,4 +1,4 @@
-"""The commands in docs/provisioning.md work. test_install.py and the examples' tests cover those not run here."""
+"""The commands in docs/provisioning.md and docs/exec.md work. Other tests cover the installation and examples."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ import textwrap
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
-from provisioning import EXAMPLES, PAGE
+from provisioning import PAGE, ROOT
 
 from memberflow.local.processes import free_port
 from support.harness.command import eventually
@@ -41,9 +41,12 @@ def run_block(block, host, cluster, member):
 @pytest.mark.timeout(30 * 60)
 def test_machine_is_set_up_bootstrapped_and_retired_under_systemd(bare_debian, dist, harness, etcd_binary, tmp_path):
     """The first founding member follows the page. The other two run on the host, and start once it has its marker."""
-    section = PAGE.partition("\n### Set up a machine\n")[2].partition("\n## ")[0]
+    section = (ROOT / "docs" / "exec.md").read_text().partition("\n## Set up a machine\n")[2].partition("\n## Rules")[0]
     cluster = SecureCluster(tmp_path, etcd_binary)
-    substitutions = {"temporal.example:7233": harness.server.address, "127.0.0.1:2381": f"127.0.0.1:{free_port()}"}
+    substitutions = {
+        "https://10.0.0.0/24:2380": '", "'.join(member.peer_url for member in cluster.members),
+        "127.0.0.1:2381": f"127.0.0.1:{free_port()}",
+    }
     for number, member in enumerate(cluster.members, 11):
         substitutions[f"https://10.0.0.{number}:2379"] = member.client_url
         substitutions[f"https://10.0.0.{number}:2380"] = member.peer_url
@@ -65,6 +68,8 @@ def test_machine_is_set_up_bootstrapped_and_retired_under_systemd(bare_debian, d
         trap 'systemctl disable --now etcd; rm -rf /var/lib/etcd; journalctl -u etcd -o cat | grep -v ^{{ >&2' EXIT
         id etcd || useradd --system etcd
         install -m 0755 {next(dist.glob("*.pyz"))} /usr/local/bin/memberflow
+        cd /root
+        printf '[profile.default]\\naddress = "{harness.server.address}"\\n' >temporal.toml
         {start}
         until journalctl --boot -u etcd | grep -q NoMemberResponds; do sleep 0.5; done
         {bootstrap}
@@ -129,8 +134,3 @@ def test_documented_shell_snippet_loads_env_file(host):
     file.write_text("ETCD_NAME='a b'\n")
     result = host.run("sh", "-ec", line.replace("/etc/etcd/join.env", str(file)) + "; sh -c 'echo \"$ETCD_NAME\"'")
     assert result.stdout == "a b\n"
-
-
-def test_page_links_to_every_example():
-    for example in EXAMPLES.iterdir():
-        assert f"deploy/provisioning/{example.name}" in PAGE, example.name

@@ -2,12 +2,20 @@
 # Runs an etcd member that joins its cluster on first boot, restarts with its data, and replaces itself after losing its
 # disk. The machine image must contain etcd 3.5.19 or later, Python 3.11 or later, curl and an `etcd` user. The
 # certificates referenced below must be valid for this machine's address.
-# memberflow needs only the Temporal address here, no etcd credentials.
+#
+# This machine can request changes to every cluster in its Temporal namespace. Give each cluster its own namespace and CA,
+# use a Temporal that authorizes each client for its namespace only, and restrict requests in the workers' clusters file:
+#
+#   [clusters.prod.allow]
+#   peer_urls = ["https://10.0.0.0/24:2380"]
+#   force = false
 write_files:
   - path: /etc/etcd/etcd.env
     content: |
       CLUSTER=prod
-      TEMPORAL_ADDRESS=temporal.example:7233
+      # Temporal's address, namespace and credential. Deliver this file like the private keys, owned by etcd with mode
+      # 0600. Never put it into the user data, which any local user can fetch from the metadata service.
+      TEMPORAL_CONFIG_FILE=/etc/etcd/temporal.toml
       # Once the cluster exists, set this to --cluster-id=ID. A machine then refuses to start with another cluster's data.
       EXEC_OPTIONS=
 
