@@ -182,8 +182,8 @@ def _render_outcome(outcome: Outcome) -> list[str]:
         lines += ["", f"**Reason:** {escape_markdown(outcome.reason)}"]
     if outcome.hint:
         lines += ["", f"**Next:** {escape_markdown(outcome.hint)}"]
-    if outcome.failure:
-        lines += ["", f'**Runbook:** section "{runbook_heading(outcome.failure)}"']
+    if outcome.failure and (heading := runbook_heading(outcome.failure)):
+        lines += ["", f'**Runbook:** section "{heading}"']
     return lines
 
 

@@ -20,8 +20,11 @@ STDERR_LINE = re.compile(
     rf"^(?:{re.escape(DEV_SERVER_NOTICE)}|Temporal UI: .*|Running preflight checks|\[\d/\d\] .*| {{6}}.*)\n",
     re.MULTILINE,
 )
-# Durations, deadlines, and the link to a change.
-VARIABLE = re.compile(r"\(\d+\.\ds\)|\d\d:\d\d:\d\d \S+|http://\w+\.localhost:\d+/namespaces/default/workflows/\S+")
+# Durations, deadlines, the link to a change, and the IDs, roles, sizes and padding in a table.
+VARIABLE = re.compile(
+    r"(?<=etcd-\d)  +[0-9a-f]+ +(?:leader|voter) +|(?<=healthy)  +[\d.]+ \w+|(?<=ID)  +ROLE +|"
+    r"\(\d+\.\ds\)|\d\d:\d\d:\d\d \S+|http://\w+\.localhost:\d+/namespaces/default/workflows/\S+"
+)
 
 
 def transcripts():
@@ -63,12 +66,13 @@ def test_output_matches_readme(machine, cluster):
         **{f"https://10.0.0.1{number}:2379": m.client_url for number, m in enumerate(cluster.members, 1)},
         **{f"https://10.0.0.1{name[-1]}:2380": member.peer_url for name, member in new_members.items()},
         "d283f2918b8c5791": next(m.id for m in cluster.check_status().members if m.name == "etcd-3"),
+        "8e9e05c52164694d": next(m.id for m in cluster.check_status().members if m.name == "etcd-2"),
         "/etc/memberflow/clusters.toml": machine.env["MEMBERFLOW_CLUSTERS"],
         "join.env": str(env_file),
     }
     subcommands = []
-    join, *others = transcripts()
-    for transcript in (*others, join):  # the join needs a cluster that is registered and healthy
+    status, refusal, setup, join, *others = transcripts()
+    for transcript in (setup, status, refusal, *others, join):  # the join needs a healthy cluster
         command, output = (re.sub("|".join(substitutions), lambda m: substitutions[m[0]], text) for text in transcript)
         arguments = shlex.split(command)[1:]
         if "--env-file" in arguments:
@@ -79,11 +83,14 @@ def test_output_matches_readme(machine, cluster):
             new_members[arguments[2]].start(dict(line.split("=", 1) for line in env_file.read_text().splitlines()))
         result = running.wait()
 
+        subcommands.append(arguments[0])
+        if transcript is refusal:
+            assert (result.code, VARIABLE.sub("X", result.stderr).endswith(output)) == (5, True), result
+            continue
         assert (result.code, DEV_SERVER_NOTICE in result.stderr) == (0, DEV_SERVER_NOTICE in output), result
         assert VARIABLE.sub("X", result.stdout) == VARIABLE.sub("X", STDERR_LINE.sub("", output)), result
         progress = STDERR_LINE.findall(VARIABLE.sub("X", output))
         if "--until" in arguments:
             progress = progress[:-2]  # the command may return before it has printed the start of the sync stage
         assert [line for line in progress if line not in VARIABLE.sub("X", result.stderr)] == [], result
-        subcommands.append(arguments[0])
-    assert subcommands == ["setup", "replace", "watch", "status", "ok-to-stop", "join"]
+    assert subcommands == ["setup", "status", "remove", "replace", "watch", "status", "ok-to-stop", "join"]

@@ -24,6 +24,21 @@ class Section(Enum):
         return f'"{heading}" on the page "{page}" of memberflow\'s documentation'
 
 
-def runbook_heading(failure: str) -> str:
-    """Return the heading of the runbook's section for a failure. Codes that are not a `Failure` share one section."""
-    return str(failure) if failure in set(Failure) else "Other errors"
+# The failures that take more explaining than their hint has room for.
+_IN_RUNBOOK = {
+    Failure.ZOMBIE_MEMBER,
+    Failure.UNSUPPORTED_PEER_URL,
+    Failure.CORRUPT_ALARM,
+    Failure.DATA_DIVERGED,
+    Failure.TOO_FEW_VOTERS,
+    Failure.MEMBER_STATE_UNKNOWN,
+    Failure.SPLIT_VIEW,
+    Failure.IN_DOUBT,
+}
+
+
+def runbook_heading(failure: str) -> str | None:
+    """Return the heading of the runbook's section for a failure, if any. Codes that are not a `Failure` share one."""
+    if failure not in set(Failure):
+        return "Other errors"
+    return str(failure) if failure in _IN_RUNBOOK else None
