@@ -66,7 +66,6 @@ def test_output_matches_readme(machine, cluster):
         **{f"https://10.0.0.1{number}:2379": m.client_url for number, m in enumerate(cluster.members, 1)},
         **{f"https://10.0.0.1{name[-1]}:2380": member.peer_url for name, member in new_members.items()},
         "d283f2918b8c5791": next(m.id for m in cluster.check_status().members if m.name == "etcd-3"),
-        "8e9e05c52164694d": next(m.id for m in cluster.check_status().members if m.name == "etcd-2"),
         "/etc/memberflow/clusters.toml": machine.env["MEMBERFLOW_CLUSTERS"],
         "join.env": str(env_file),
     }
@@ -85,7 +84,7 @@ def test_output_matches_readme(machine, cluster):
 
         subcommands.append(arguments[0])
         if transcript is refusal:
-            assert (result.code, VARIABLE.sub("X", result.stderr).endswith(output)) == (5, True), result
+            assert (result.code, output.removesuffix("…\n") in result.stderr) == (5, True), result
             continue
         assert (result.code, DEV_SERVER_NOTICE in result.stderr) == (0, DEV_SERVER_NOTICE in output), result
         assert VARIABLE.sub("X", result.stdout) == VARIABLE.sub("X", STDERR_LINE.sub("", output)), result
