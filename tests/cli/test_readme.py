@@ -76,6 +76,8 @@ def test_output_matches_readme(machine, cluster):
         arguments = shlex.split(command)[1:]
         if "--env-file" in arguments:
             env_file.unlink(missing_ok=True)
+        if arguments[0] == "ok-to-stop":
+            arguments += ["--min-uptime", "0s"]  # the members have only just started
         running = machine.command(*arguments)
         if arguments[0] in ("watch", "join"):
             eventually(lambda running=running: "to start" in running.stderr_so_far(), "the wait for the new member")
