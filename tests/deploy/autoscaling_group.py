@@ -93,6 +93,8 @@ class AutoscalingGroup(ContainerNetwork):
         settings["environment"] |= env
         tls = self._issue_certificates(name, ["server", "peer"], address, DNS_NAME)
         settings["volumes"] += [f"{self._etcd}:/etcd:ro", f"{tls}:/etc/etcd/tls:ro"]
+        (tls / "temporal.toml").write_text('[profile.default]\naddress = "temporal.example:7233"\n')
+        settings["volumes"].append(f"{tls}/temporal.toml:{env['TEMPORAL_CONFIG_FILE']}:ro")
         settings |= {"hostname": name, "restart_policy": {"Name": "always"}, **limits}
         self.machines[name], self.addresses[name] = self._run(settings, [DNS_NAME], address)
         return name
