@@ -91,8 +91,8 @@ def _with_options(match: re.Match[str]) -> str:
     if any(suggested.arguments.get(key) != given.arguments.get(key) for key in ("cluster", "name")):
         return match[0]
     accepted = {flag.lstrip("-") for param in command.params for flag in param.opts}
-    if suggested.command == "remove":  # it may be about another member, for which the user has waived nothing
-        accepted.remove("force")
+    if suggested.command == "remove" or suggested.arguments.get("old") != given.arguments.get("old"):
+        accepted.discard("force")  # it may remove another member, for which the user has waived nothing
     kept = {name: value for name, value in given.options.items() if name in accepted - suggested.options.keys()}
     if suggested.options.get("peer-url") == ["URL"] and "peer-url" in given.options:
         kept["peer-url"] = given.options["peer-url"]

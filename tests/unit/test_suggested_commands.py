@@ -65,6 +65,12 @@ def test_only_a_substitute_for_the_users_command_keeps_its_options(typed, given,
     assert keep_options(f"run `memberflow {suggested}` now") == f"run `{expected}` now"
 
 
+def test_force_is_not_carried_over_to_another_old_member(typed):
+    typed(f"replace p etcd-3 m --peer-url {URL} --force")
+    other, same = (f"`memberflow replace p {old} m --peer-url {URL}`" for old in ("2", "etcd-3"))
+    assert ("--force" in keep_options(other), "--force" in keep_options(same)) == (False, True)
+
+
 def test_text_and_json_hints_keep_options_and_fill_in_the_peer_url(typed, capsys):
     typed(f"join p m --peer-url {URL} --until added")
     hint, command = "run: `memberflow join p m --peer-url URL`", f"memberflow join p m --peer-url {URL} --until added"

@@ -247,6 +247,12 @@ def hint_for_missing_progress(status: ClusterStatus) -> str:
     return "give this worker access to `/debug/vars` at the leader's client URL"
 
 
+def hint_for_forcing(status: ClusterStatus) -> str:
+    """Return the alternative to reaching the voters that the worker cannot connect to. Empty if there are none."""
+    assumption = " and that ".join(f"{m.name} is healthy" for m in status.voters_out_of_reach)
+    return assumption and f", or use --force to assume that {assumption}. If that is wrong, all writes may stop"
+
+
 def format_voter_count(count: int) -> str:
     """Return "1 voter", "2 voters", and so on."""
     return f"{count} voter" if count == 1 else f"{count} voters"

@@ -31,6 +31,8 @@ class Code(StrEnum):
     VOTER_RECENTLY_STARTED = "VoterRecentlyStarted"
     #: A member's peer certificate has expired. Its connections keep working, but none can be made after a restart.
     PEER_CERTIFICATE_EXPIRED = "PeerCertificateExpired"
+    #: The worker could not check whether any certificate has expired.
+    CERTIFICATES_UNCHECKED = "CertificatesUnchecked"
     #: A voter's uptime is unknown, so `ok-to-stop` cannot tell whether it keeps restarting.
     UPTIME_UNKNOWN = "UptimeUnknown"
     #: A member joins while a voter is down. If that voter will not return, it should be replaced instead.
