@@ -1,4 +1,4 @@
-"""The polling behind `ok-to-stop` and `status --check`, which gate the steps of a rollout."""
+"""The polling behind `ok-to-stop`, `retire` and `status --check`, which gate the steps of a rollout."""
 
 from __future__ import annotations
 

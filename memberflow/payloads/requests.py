@@ -160,6 +160,29 @@ class RemoveRequest(OldMemberRequest):
     operation: ClassVar[Operation] = "remove"
 
     member: MemberName = Field(description="name or hex ID of the member to remove")
+    retiring: bool = Field(
+        default=False,
+        description="the member's machine is going away, so min_voters does not hold back a voter that has failed",
+    )
+    min_voters: int | None = Field(
+        None, ge=1, description="with retiring, raises the policy's min_voters for this request; never lowers it"
+    )
+
+    @property
+    def requested_change(self) -> RequestedChange:
+        return replace(super().requested_change, retiring=self.retiring, min_voters=self.min_voters or 0)
+
+    @property
+    def command(self) -> str:
+        if not self.retiring:
+            return super().command
+        return format_command("retire", self.cluster, self.member, min_voters=str(self.min_voters or ""))
+
+    @model_validator(mode="after")
+    def _require_retiring(self) -> Self:
+        if self.min_voters and not self.retiring:
+            raise ValueError("min_voters: applies only to a retirement; set retiring too, or omit it")
+        return self
 
     def summary_for(self, old_member: str) -> str:
         return f"Remove {old_member} from {self.cluster}"

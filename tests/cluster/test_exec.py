@@ -6,7 +6,6 @@ import os
 import re
 import shutil
 import signal
-import sys
 import time
 from pathlib import Path
 from typing import Any
@@ -17,7 +16,6 @@ from temporalio.client import Client
 from temporalio.worker import Worker
 
 from memberflow.exec.wal import may_have_been_voter, read_identity
-from memberflow.local.processes import ChildProcess
 from support.faults.disks import hung_disk
 from support.harness.core import dead_follower, eventually, follower
 from support.harness.etcd_versions import MINORS, latest_binary
@@ -358,52 +356,6 @@ def test_a_cancellation_is_final_for_a_learner_whose_etcd_never_created_any_data
     Path(re.search(r"delete (\S+)", new.process.log.read_text())[1]).unlink()
     boot(cluster, new)
     votes(cluster, new)
-
-
-def start_hook(harness, cluster, name: str) -> ChildProcess:
-    hook = Path(__file__).parents[2] / "deploy" / "provisioning" / "autoscaling" / "termination-hook.sh"
-    env = {**harness.env, "PATH": f"{Path(sys.executable).parent}:{harness.env['PATH']}"}
-    process = ChildProcess([str(hook), cluster.name, name], harness.directory / f"hook-{cluster.name}.log", env)
-    cluster.cleanups.append(process.kill)
-    return process
-
-
-def run_hook(harness, cluster, name: str) -> None:
-    process = start_hook(harness, cluster, name)
-    assert process.wait(60) == 0, process.last_lines()
-
-
-def test_the_termination_hook_does_not_mistake_a_replaced_member_for_a_removed_one(harness):
-    """The machine replaces its own member while the hook's removal of that member is queued."""
-    cluster = harness.cluster(5, fresh=True)
-    cluster.single_use = True
-    blocker, member = cluster.new_member(), follower(cluster)
-    cluster.join(blocker).member_env()
-    lose_disk(member)
-    logs(boot(cluster, member), "(Queued)")
-    hook = start_hook(harness, cluster, member.name)
-    logs(hook, "queued behind")
-    assert harness.run("cancel", cluster.name, blocker.name).code == 0
-    assert hook.wait(120) == 0, hook.last_lines()
-    assert ("as learner" in member.process.log.read_text(), list(cluster.roles().values())) == (True, ["voter"] * 4)
-
-
-def test_the_termination_hook_cancels_the_machines_join_and_removes_a_namesake(harness):
-    cluster = harness.cluster(fresh=True)
-    first = cluster.new_member("retired")
-    join = cluster.join(first)
-    join.member_env()
-    run_hook(harness, cluster, first.name)
-    assert (join.wait().json["outcome"], len(cluster.roles())) == ("cancelled", 3)
-
-    # The machine joins again after each run of the hook, as one does that has lost its disk.
-    for _ in range(2):
-        shutil.rmtree(first.directory / "data", ignore_errors=True)
-        boot(cluster, first)
-        votes(cluster, first)
-        run_hook(harness, cluster, first.name)
-        assert len(cluster.roles()) == 3
-        first.kill()
 
 
 @pytest.mark.parametrize("command", ["cancel", "remove"])

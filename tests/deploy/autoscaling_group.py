@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import re
+import shlex
 import sys
 import textwrap
 from contextlib import closing
@@ -29,6 +30,7 @@ from support.harness.containers import build_etcd, checkout_container_settings, 
 PAGE = (ROOT / "docs" / "autoscaling.md").read_text()
 CLUSTERS_FILE = textwrap.dedent(re.search(r"```toml\n(.*?) *```", PAGE, re.DOTALL)[1])
 DNS_NAME = re.search(r"https://([^:]+)", CLUSTERS_FILE)[1]
+HOOK = re.search(r"^ +(memberflow retire .*)", PAGE, re.MULTILINE)[1]
 USER_DATA = yaml.safe_load((EXAMPLES / "cloud-init" / "user-data.yaml").read_text())
 ENV_FILE, UNIT = (file["content"] for file in USER_DATA["write_files"])
 #: Seconds to wait for anything that involves a change.
@@ -68,8 +70,8 @@ class AutoscalingGroup(ContainerNetwork):
         self.worker, _ = self._run(settings | {"hostname": "worker"}, [])
         self.wait_for_log(self.worker, "worker started")
 
-    def write_clusters_file(self, replace_dead_after: str = "15s", min_voters: int = 0) -> None:
-        text = CLUSTERS_FILE.replace('"10m"', f'"{replace_dead_after}"').replace("= 3", f"= {min_voters or self.size}")
+    def write_clusters_file(self, replace_dead_after: str = "15s") -> None:
+        text = CLUSTERS_FILE.replace('"10m"', f'"{replace_dead_after}"').replace("10.0.0.0/24", self.subnet)
         if self.cluster_id:
             text = text.replace("]\n", f']\ncluster_id = "{self.cluster_id}"\n', 1)
         (self._config / "new.toml").write_text(text)
@@ -104,8 +106,9 @@ class AutoscalingGroup(ContainerNetwork):
         del self.addresses[name]
         self._remove(self.machines.pop(name))
 
-    def start_hook(self, name: str) -> ChildProcess:
-        argv = [str(EXAMPLES / "autoscaling" / "termination-hook.sh"), "prod", name]
+    def start_hook(self, name: str, desired_size: int = 0) -> ChildProcess:
+        variables = {"INSTANCE_ID": name.removeprefix("etcd-"), "DESIRED_SIZE": desired_size or self.size}
+        argv = shlex.split(Template(HOOK).substitute(variables))
         log = self._directory / f"hook-{len(self._hooks)}-{name}.log"
         self._hooks.append(ChildProcess(argv, log, self._operator_env))
         return self._hooks[-1]

@@ -26,7 +26,7 @@ class ContainerNetwork:
         self._name = f"memberflow-test-{uuid4().hex[:8]}"
         # Docker assigns a requested address only in an explicit subnet, so let it choose a free one first.
         trial = engine.networks.create(self._name, internal=True)
-        subnet = trial.attrs["IPAM"]["Config"][0]["Subnet"]
+        self.subnet = subnet = trial.attrs["IPAM"]["Config"][0]["Subnet"]
         trial.remove()
         ipam = IPAMConfig(pool_configs=[IPAMPool(subnet=subnet)])
         self._network = engine.networks.create(self._name, internal=True, ipam=ipam)

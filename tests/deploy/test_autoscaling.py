@@ -64,13 +64,11 @@ def test_group_grows_from_one_bootstrapped_machine(group, writer):
     check(group, writer)
 
 
-def test_dead_leader_is_replaced_while_its_hook_is_refused(group, writer):
+def test_dead_leader_is_retired_before_its_successor_is_launched(group, writer):
     dead = leader(group)
     group.destroy(dead)
-    hook = group.start_hook(dead)
-    eventually(lambda: "TooFewVoters" in hook.log.read_text(), "the hook to be refused", TIMEOUT)
+    group.run_hook(dead)
     group.launch()
-    assert hook.wait(TIMEOUT) == 0, hook.last_lines()
     check(group, writer)
 
 
@@ -120,13 +118,14 @@ def test_complete_refresh_and_a_restart_of_the_worker(group, writer):
 
 def test_scale_out_and_in(group, writer):
     oldest = list(group.machines)[:2]
-    group.write_clusters_file(min_voters=group.size + 2)
     group.launch()
     group.launch()
     check(group, writer)
-    hooks = [group.start_hook(name) for name in oldest]
+    hooks = [group.start_hook(name, desired_size=group.size + 2) for name in oldest]
     eventually(lambda: all("TooFewVoters" in h.log.read_text() for h in hooks), "the hooks to be refused", TIMEOUT)
-    group.write_clusters_file()
+    for hook in hooks:
+        hook.kill()
+    hooks = [group.start_hook(name) for name in oldest]
     for name, hook in zip(oldest, hooks, strict=True):
         assert hook.wait(TIMEOUT) == 0, hook.last_lines()
         group.destroy(name)

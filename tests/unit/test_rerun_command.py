@@ -30,7 +30,12 @@ def test_command_has_the_fields_that_differ_from_their_defaults():
 @pytest.mark.parametrize("operation", REQUESTS)
 def test_every_field_of_a_request_is_a_parameter_of_its_command(operation):
     parameters = {param.name for param in get_command(app).commands[operation].params}
-    assert REQUESTS[operation].model_fields.keys() - {"peer_urls", "from_exec"} <= parameters
+    assert REQUESTS[operation].model_fields.keys() - {"peer_urls", "from_exec", "retiring", "min_voters"} <= parameters
+
+
+def test_command_of_a_retirement_is_retire():
+    request = RemoveRequest(cluster="prod", member="a", retiring=True, ignore_missing=True, min_voters=5)
+    assert request.command == "memberflow retire prod a --min-voters 5"
 
 
 @pytest.mark.parametrize("memo", [{"env_file": "x`; reboot; `"}, {"env_file": 1}, {"until": "$(reboot)"}, "text"])

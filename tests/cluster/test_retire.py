@@ -1,0 +1,70 @@
+"""`memberflow retire` on real clusters. tests/deploy/test_autoscaling.py runs it in whole groups."""
+
+from __future__ import annotations
+
+import shutil
+
+from memberflow.membership.reasons.failures import Failure
+from support.harness.core import eventually, follower
+from support.harness.exec import boot, logs, lose_disk, votes
+
+
+def retire(cluster, name, *options):
+    """Return the exit code, and the reason code or the IDs of the members that were removed."""
+    result = cluster.harness.run("retire", cluster.name, name, *options, "--json")
+    assert result.json["retired"] == (result.code == 0), result
+    assert "--force" not in result.stdout + result.stderr, result
+    return result.code, result.json.get("reason_code", result.json["removed"])
+
+
+def test_only_a_failed_voter_is_retired_below_min_voters_and_none_without_quorum(harness):
+    cluster = harness.cluster(fresh=True)
+    cluster.single_use = True
+    leader, voter = cluster.leader(), follower(cluster)
+    voter_id = cluster.id_of(voter)
+    assert retire(cluster, voter.name, "--timeout", "0s", "--min-voters", "1") == (5, Failure.TOO_FEW_VOTERS)
+    assert harness.run("watch", cluster.name, voter_id).code == 2  # there is no such change
+    assert harness.run("retire", "no-such-cluster", voter.name).code == 2
+
+    voter.kill()
+    assert retire(cluster, voter_id) == (0, [voter_id])
+    assert retire(cluster, voter.name) == (0, [])
+    assert list(cluster.roles().values()) == ["voter"] * 2
+
+    leader.kill()
+    assert retire(cluster, voter.name, "--timeout", "0s") == (5, "ClusterUnreachable")
+
+
+def test_the_machines_join_is_cancelled_and_each_namesake_is_removed(harness):
+    cluster = harness.cluster(fresh=True)
+    member = cluster.new_member("retired")
+    join = cluster.join(member)
+    join.member_env()
+    assert retire(cluster, member.name) == (0, [])
+    assert (join.wait().json["outcome"], len(cluster.roles())) == ("cancelled", 3)
+
+    # The machine joins again after each retirement, as one does that has lost its disk.
+    for _ in range(2):
+        shutil.rmtree(member.directory / "data", ignore_errors=True)
+        boot(cluster, member)
+        votes(cluster, member)
+        member_id = cluster.id_of(member)
+        assert retire(cluster, member.name) == (0, [member_id])
+        member.kill()
+
+
+def test_a_queued_retirement_names_the_join_to_cancel_and_leaves_no_successor_of_its_own(harness):
+    """The machine has lost its disk, and its replacement of its own member is queued behind the same join."""
+    cluster = harness.cluster(5, fresh=True)
+    cluster.single_use = True
+    blocker, member = cluster.new_member(), follower(cluster)
+    cluster.join(blocker).member_env()
+    assert retire(cluster, member.name, "--timeout", "0s", "--min-voters", "5") == (5, Failure.TOO_FEW_VOTERS)
+    lose_disk(member)
+    logs(boot(cluster, member), "(Queued)")
+    retirement = harness.command("retire", cluster.name, member.name)
+    eventually(lambda: "is still open" in retirement.stderr_so_far(), "the removal to be queued")
+    assert f"`memberflow cancel {cluster.name} {blocker.name}`" in retirement.stderr_so_far()
+    assert harness.run("cancel", cluster.name, blocker.name).code == 0
+    result = retirement.wait()
+    assert (result.code, list(cluster.roles().values())) == (0, ["voter"] * 4), result

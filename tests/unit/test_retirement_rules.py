@@ -1,0 +1,121 @@
+"""The rules of a retirement, and when `memberflow retire` lets a machine be terminated."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from types import SimpleNamespace
+from unittest.mock import AsyncMock
+
+import pytest
+from pydantic import ValidationError
+from status_builders import LOOSE, cluster, context, member_status, preflight_checks
+
+from activities.authorization import Authorizer, UntrustedCaller
+from memberflow.client import retire
+from memberflow.membership.config.policy import Policy
+from memberflow.membership.model.status import State
+from memberflow.membership.model.verdicts import Ready
+from memberflow.membership.reasons.codes import Code
+from memberflow.membership.reasons.failures import Failure
+from memberflow.membership.steps import REMOVE
+from memberflow.payloads.inspection import Probe
+from memberflow.payloads.requests import RemoveRequest
+
+REQUEST = RemoveRequest(cluster="prod", member="etcd-3", retiring=True, ignore_missing=True)
+THIRD_VOTER = {
+    State.DOWN: cluster(down=("3",)),
+    State.STALLED: cluster(stalled=("3",)),
+    State.CUT_OFF: cluster(
+        statuses={**cluster().statuses, "3": member_status("3", leader="")},
+        silent=("3",),
+        disconnected=(("1", "3"), ("3", "1"), ("2", "3"), ("3", "2")),
+    ),
+    State.DIVERGED: cluster(revisions={"1": 9, "2": 9, "3": 5}).with_conflicts([("3", "1"), ("3", "2")]),
+}
+GONE = cluster(2)
+
+
+@pytest.mark.parametrize("state", THIRD_VOTER)
+def test_failed_voter_goes_below_min_voters_only_if_it_is_retired(state):
+    status = THIRD_VOTER[state]
+    assert status.state(status.member("3")) is state
+    assert REMOVE.evaluate(status, context("3")).code == Failure.TOO_FEW_VOTERS
+    assert REMOVE.evaluate(status, context("3", retiring=True, requested_min_voters=5)) == Ready()
+
+
+@pytest.mark.parametrize(
+    ("status", "policy", "requested", "code"),
+    [
+        (cluster(), Policy(), 1, Failure.TOO_FEW_VOTERS),
+        (cluster(down=("3",), unknown_voters=("3",)), Policy(), 0, Failure.TOO_FEW_VOTERS),
+        (cluster(5), Policy(), 5, Failure.TOO_FEW_VOTERS),
+        (cluster(5, down=("5",)), LOOSE, 3, Failure.QUORUM_AT_RISK),
+        (cluster(down=("3",), stalled=("2",)), Policy(), 0, Failure.QUORUM_AT_RISK),
+    ],
+)
+def test_every_other_rule_applies(status, policy, requested, code):
+    assert REMOVE.evaluate(status, context("3", policy, retiring=True, requested_min_voters=requested)).code == code
+
+
+def test_min_voters_requires_retiring():
+    with pytest.raises(ValidationError, match="min_voters: applies only to a retirement"):
+        RemoveRequest(cluster="prod", member="etcd-3", min_voters=5)
+
+
+@pytest.mark.parametrize(
+    ("requested", "forged"),
+    [({}, {"retiring": True}), ({"retiring": True, "min_voters": 5}, {"retiring": True, "requested_min_voters": 4})],
+)
+def test_a_forged_input_cannot_relax_min_voters(requested, forged):
+    request = RemoveRequest(cluster="prod", member="etcd-3", **requested)
+    authorizer = Authorizer(None, SimpleNamespace(client=None, call=lambda lookup: lookup.close() or request))
+    authorizer.verify_old_member(cluster(), context("3", requested_min_voters=5))
+    with pytest.raises(UntrustedCaller):
+        authorizer.verify_old_member(cluster(), context("3", **forged))
+
+
+@pytest.fixture
+def attempt(monkeypatch):
+    """Return a function that makes an attempt, which sees these statuses in turn, and returns its reason code."""
+    retirement = retire.Retirement(REQUEST)
+    monkeypatch.setattr(retire, "find_run", AsyncMock(return_value=None))
+    monkeypatch.setattr(retire, "start", AsyncMock(side_effect=AssertionError("a removal was submitted")))
+
+    async def attempt(*statuses, **facts):
+        remaining = list(statuses)
+
+        def observe():
+            return remaining.pop(0) if len(remaining) > 1 else remaining[0]
+
+        def plan(_client, _settings, request):
+            return SimpleNamespace(checks=preflight_checks(observe(), request.requested_change, Policy(), **facts))
+
+        monkeypatch.setattr(retire, "probe", AsyncMock(side_effect=lambda *_: Probe(Policy(), observe())))
+        monkeypatch.setattr(retire, "inspect", retire.probe)
+        monkeypatch.setattr(retire, "fetch_change_plan", AsyncMock(side_effect=plan))
+        error = await retirement.attempt(None, None)
+        return error and error.reason_code
+
+    return attempt
+
+
+async def test_absence_counts_only_in_a_cluster_that_is_known_to_be_good(attempt):
+    assert await attempt(GONE) is None
+    assert await attempt(GONE, recorded_cluster_id="bad") == Failure.WRONG_CLUSTER
+    assert await attempt(replace(GONE, leader="")) == Code.NO_LEADER
+    assert await attempt(cluster(2, revisions={"1": 9, "2": 5}).with_conflicts([("2", "1")])) == Code.VOTERS_DIVERGED
+
+
+async def test_absence_does_not_count_in_another_cluster_than_the_one_that_had_the_member(attempt):
+    assert await attempt(cluster()) == Failure.TOO_FEW_VOTERS
+    assert await attempt(replace(GONE, cluster_id="bad")) == Failure.WRONG_CLUSTER
+
+
+async def test_member_that_joins_during_an_attempt_is_noticed(attempt):
+    assert await attempt(GONE, cluster(4), cluster()) == Failure.TOO_FEW_VOTERS
+
+
+async def test_crafted_name_gets_no_other_member_removed(attempt):
+    status = cluster(5)
+    members = (*status.members[:4], replace(status.members[4], name="etcd-3"))
+    assert await attempt(replace(status, members=members)) == Failure.AMBIGUOUS_MEMBER
