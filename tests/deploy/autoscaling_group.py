@@ -5,12 +5,17 @@ from __future__ import annotations
 import os
 import re
 import shlex
+import subprocess
 import sys
 import textwrap
-from contextlib import closing
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import AbstractContextManager, closing, contextmanager, suppress
 from http.client import HTTPConnection
+from itertools import product
 from pathlib import Path
 from string import Template
+from threading import Event
 from typing import Any
 from uuid import uuid4
 
@@ -18,12 +23,14 @@ import trustme
 import yaml
 from container_network import ContainerNetwork
 from docker import DockerClient
+from docker.errors import APIError
 from docker.models.containers import Container
 from provisioning import EXAMPLES, ROOT, run
 
 from memberflow.etcd.connection import etcd3
 from memberflow.etcd.stubs import rpc_pb2
 from memberflow.local.processes import ChildProcess, clean_environment
+from support.faults.disks import held_syscalls
 from support.harness.command import CommandResult, eventually
 from support.harness.containers import build_etcd, checkout_container_settings, temporal_container_settings
 
@@ -131,6 +138,48 @@ class AutoscalingGroup(ContainerNetwork):
                 return connection.getresponse().status
         except OSError:
             return 0
+
+    # ---- How a machine gets sick ----
+
+    def hung_disk(self, name: str) -> AbstractContextManager[None]:
+        return held_syscalls(self._pid(name), "fdatasync")
+
+    @contextmanager
+    def crash_loop(self, name: str) -> Iterator[None]:
+        """Kill etcd a few seconds after each start. It is never down for as long as `replace_dead_after`."""
+        machine, is_over = self.machines[name], Event()
+
+        def crash_repeatedly() -> None:
+            while not is_over.wait(3):
+                with suppress(APIError):  # etcd has exited by itself, because its member was removed
+                    machine.kill()
+                is_over.wait(3)
+                machine.start()
+                while self.probe(name, "/livez") != 200 and not is_over.wait(0.2):
+                    pass
+
+        machine.kill()
+        machine.start()
+        with ThreadPoolExecutor() as executor:
+            crashes = executor.submit(crash_repeatedly)
+            try:
+                yield
+            finally:
+                is_over.set()
+            crashes.result()
+
+    @contextmanager
+    def cut_off(self, name: str) -> Iterator[None]:
+        """Drop the machine's peer traffic, for good. Clients and the worker still reach it."""
+        for chain, port in product(("INPUT", "OUTPUT"), ("--sport", "--dport")):
+            rule = ["iptables", "-A", chain, "-p", "tcp", port, "2380", "-j", "DROP"]
+            subprocess.run(["nsenter", "--net", f"--target={self._pid(name)}", *rule], check=True)
+        yield
+
+    def _pid(self, name: str) -> int:
+        """Return the host's process ID of the machine's etcd."""
+        processes = self.machines[name].top(ps_args="-o pid,comm")["Processes"]
+        return next(int(pid) for pid, program in processes if program == "etcd")
 
     # ---- What the tests observe ----
 

@@ -1,8 +1,8 @@
 """
 Autoscaling groups of three and five survive without a person, in real containers with TLS.
 
-The tests take each group through its life, in order. After each, the machines must be exactly the voters, and every
-member must have every acknowledged key.
+The tests share a group of each size, and each can run on its own. After each, the machines must be exactly the voters,
+and every member must have every acknowledged key.
 """
 
 from __future__ import annotations
@@ -52,7 +52,8 @@ def leader(group):
         return client.status().leader.name
 
 
-def test_group_grows_from_one_bootstrapped_machine(group, writer):
+@pytest.fixture(scope="module", autouse=True)
+def grow_from_one_bootstrapped_machine(group, writer):
     founder = group.machines[group.launch(is_founder=True)]
     group.wait_for_log(founder, "(NoMemberResponds)")
     assert founder.exec_run("/usr/bin/" + re.search(r"touch \S+", PAGE)[0]).exit_code == 0
@@ -69,6 +70,18 @@ def test_dead_leader_is_retired_before_its_successor_is_launched(group, writer):
     group.destroy(dead)
     group.run_hook(dead)
     group.launch()
+    check(group, writer)
+
+
+@pytest.mark.parametrize("fault", ["hung_disk", "crash_loop", "cut_off"])
+def test_sick_machine_does_not_block_its_own_replacement(group, writer, fault):
+    """The voter is never `down` for long, so `replace_dead_after` does not apply, and its successor has to wait."""
+    sick = next(name for name in group.machines if name != leader(group))
+    with getattr(group, fault)(sick):
+        group.launch()
+        group.run_hook(sick)
+    group.destroy(sick)
+    group.run_hook(sick)
     check(group, writer)
 
 

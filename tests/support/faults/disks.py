@@ -21,16 +21,15 @@ from support.harness.etcd_tools import skip_unavailable
 
 def hung_disk(member: LocalMember, seconds: int = 600) -> AbstractContextManager[None]:
     """Hold each of the member's `fdatasync` calls for `seconds`, or until the block exits."""
-    return _held_syscalls(member, "fdatasync", seconds=seconds)
+    assert member.process
+    return held_syscalls(member.process.pid, "fdatasync", seconds=seconds)
 
 
 @contextmanager
-def _held_syscalls(member: LocalMember, names: str, *options: str, seconds: int = 600) -> Iterator[None]:
+def held_syscalls(pid: int, names: str, *options: str, seconds: int = 600) -> Iterator[None]:
     """Hold these system calls until the block exits. Requires strace, and permission to trace."""
     if not shutil.which("strace"):
         skip_unavailable("strace is not installed")
-    assert member.process
-    pid = member.process.pid
     command = [
         "strace",
         "-qqf",
@@ -98,7 +97,7 @@ def defragmenting(cluster: Cluster, member: LocalMember) -> Iterator[None]:
 
     database = member.directory / "data" / "member" / "snap" / "db"
     request = Thread(target=defragment, daemon=True)
-    with _held_syscalls(member, "?rename,?renameat,?renameat2", f"-P{database}"):
+    with held_syscalls(member.process.pid, "?rename,?renameat,?renameat2", f"-P{database}"):
         request.start()
         metrics = f"{member.client_url}/metrics"
         eventually(lambda: b"etcd_disk_defrag_inflight 1" in loopback.get(metrics, timeout=3), "the defragmentation")
@@ -127,7 +126,7 @@ def applying_its_log(cluster: Cluster, member: LocalMember) -> Iterator[None]:
             member.start()
             member.wait_for_peer_port()
             database = member.directory / "data" / "member" / "snap" / "db"
-            hold.enter_context(_held_syscalls(member, "fdatasync", f"-P{database}"))
+            hold.enter_context(held_syscalls(member.process.pid, "fdatasync", f"-P{database}"))
 
         def has_whole_log() -> bool:
             progress = cluster.progress()
