@@ -17,7 +17,7 @@ from temporalio.service import RPCError
 from memberflow.client import control
 from memberflow.client.change_status import find_unstarted_join, read_change_status
 from memberflow.client.errors import DONE, REFUSED, STILL_RUNNING, CommandError, to_command_error
-from memberflow.client.inspect import fetch_change_plan, inspect, probe
+from memberflow.client.inspect import fetch_change_plan, probe
 from memberflow.client.outcomes import exit_code
 from memberflow.client.runs import Handle, find_run
 from memberflow.client.start import start
@@ -28,7 +28,8 @@ from memberflow.membership.reasons.errors import UnknownCluster
 from memberflow.membership.reasons.failures import Failure
 from memberflow.membership.reasons.reason import Reason
 from memberflow.membership.rules.cluster import check_identity
-from memberflow.membership.rules.old_member import find_members, refuse_ambiguous_member
+from memberflow.membership.rules.old_member import find_retired_members, refuse_ambiguous_member
+from memberflow.membership.rules.refusals import refuse_without_good_majority
 from memberflow.payloads.ids import change_id, describe_change, lock_id
 from memberflow.payloads.requests import RemoveRequest
 from memberflow.settings import Settings
@@ -37,6 +38,8 @@ from memberflow.settings import Settings
 _REMOVAL_TIMEOUT = 5.0
 # The hints of the other refusals suggest --force or a replacement, and those of a wait assume an open change.
 _REFUSALS_WITH_USEFUL_HINTS = (Failure.WRONG_CLUSTER, Failure.AMBIGUOUS_MEMBER, Failure.BEING_JOINED)
+# No member has the ID 0. The dry run of an absent member uses it, because its name may be a prefix of another's ID.
+_NO_MEMBER = "0" * 16
 
 
 class Retirement:
@@ -50,6 +53,8 @@ class Retirement:
         self._removal: Handle | None = None
         # The ID of the cluster in which the member was found.
         self._cluster_id = ""
+        # The revision conflicts that any attempt has proven. Writes can hide one from the next.
+        self._revision_conflicts: tuple[tuple[str, str], ...] = ()
 
     async def attempt(self, client: Client, settings: Settings) -> CommandError | None:
         """
@@ -79,24 +84,25 @@ class Retirement:
         if probed.status is None:
             raise CommandError(REFUSED, str(probed.problem), probed.problem.hint, probed.problem.code)
         self._require_passed(check_identity(probed.status, self._cluster_id))
-        members = find_members(probed.status, name)
+        members = find_retired_members(probed.status, name)
         if len(members) > 1:
             raise self._held_back(refuse_ambiguous_member(name, members))
         # By ID, so that it does not matter whether a member with this name has been removed before.
-        request = self._request.model_copy(update={"member": members[0].id if members else name})
+        request = self._request.model_copy(update={"member": members[0].id if members else _NO_MEMBER})
         # Even without a member: only the preflight compares the cluster's ID with that of past changes.
-        checks = (await fetch_change_plan(client, settings, request)).checks
-        if members and not any(check.verdict.code == Failure.WRONG_CLUSTER for check in checks):
+        plan = await fetch_change_plan(client, settings, request)
+        self._require_passed(check_identity(plan.status, probed.status.cluster_id))
+        if members and not any(check.verdict.code == Failure.WRONG_CLUSTER for check in plan.checks):
             self._cluster_id = probed.status.cluster_id
-        self._require_passed(checks)
+        status = plan.status.with_conflicts(self._revision_conflicts)
+        self._revision_conflicts = status.health.revision_conflicts if status.health else self._revision_conflicts
+        self._require_passed(plan.checks)
         if members:
             self._removal, _ = await start(client, settings, request)
             return False
-        divergence = next((check.verdict for check in checks if check.verdict.code == Code.VOTERS_DIVERGED), None)
-        if divergence and (await inspect(client, settings, cluster)).status.lacks_revision_majority:
-            raise self._held_back(divergence)  # the machine's disk may have the last good copy of the data
-        # The preflight predicts a removal if the machine has joined since the status check.
-        return not any(check.name == "removal" for check in checks)
+        if refusal := refuse_without_good_majority(status, cluster):
+            raise self._held_back(refusal)  # the machine's disk may have the last good copy of the data
+        return not find_retired_members(status, name)  # it may have joined since the probe
 
     def _require_passed(self, checks: Sequence[Check]) -> None:
         """Only a wait for the lock is left to the removal, which has to queue for it or might never get it."""

@@ -14,6 +14,7 @@ from pydantic import (
 
 from memberflow.membership.config.strict_model import StrictModel
 from memberflow.membership.model.requested_change import RequestedChange
+from memberflow.membership.model.status import ClusterStatus
 from memberflow.membership.model.verdicts import Check
 from memberflow.membership.names import MAX_PEER_URLS, MemberName, Name, PeerUrl
 from memberflow.membership.reasons.commands import format_command
@@ -263,6 +264,8 @@ class Plan:
     operation: str
     member: str
     checks: tuple[Check, ...]
+    #: The status on which the checks were run.
+    status: ClusterStatus
 
 
 class InspectRequest(StrictModel):

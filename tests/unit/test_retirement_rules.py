@@ -8,15 +8,17 @@ from unittest.mock import AsyncMock
 
 import pytest
 from pydantic import ValidationError
-from status_builders import LOOSE, cluster, context, member_status, preflight_checks
+from status_builders import LOOSE, cluster, context, member_status, preflight_checks, voter
 
 from activities.authorization import Authorizer, UntrustedCaller
 from memberflow.client import retire
 from memberflow.membership.config.policy import Policy
-from memberflow.membership.model.status import State
+from memberflow.membership.model.status import Alarm, State
 from memberflow.membership.model.verdicts import Ready
 from memberflow.membership.reasons.codes import Code
 from memberflow.membership.reasons.failures import Failure
+from memberflow.membership.rules.old_member import find_retired_members
+from memberflow.membership.rules.refusals import refuse_without_good_majority
 from memberflow.membership.steps import REMOVE
 from memberflow.payloads.inspection import Probe
 from memberflow.payloads.requests import RemoveRequest
@@ -88,10 +90,11 @@ def attempt(monkeypatch):
             return remaining.pop(0) if len(remaining) > 1 else remaining[0]
 
         def plan(_client, _settings, request):
-            return SimpleNamespace(checks=preflight_checks(observe(), request.requested_change, Policy(), **facts))
+            status = observe()
+            checks = preflight_checks(status, request.requested_change, Policy(), **facts)
+            return SimpleNamespace(checks=checks, status=status)
 
         monkeypatch.setattr(retire, "probe", AsyncMock(side_effect=lambda *_: Probe(Policy(), observe())))
-        monkeypatch.setattr(retire, "inspect", retire.probe)
         monkeypatch.setattr(retire, "fetch_change_plan", AsyncMock(side_effect=plan))
         error = await retirement.attempt(None, None)
         return error and error.reason_code
@@ -103,7 +106,9 @@ async def test_absence_counts_only_in_a_cluster_that_is_known_to_be_good(attempt
     assert await attempt(GONE) is None
     assert await attempt(GONE, recorded_cluster_id="bad") == Failure.WRONG_CLUSTER
     assert await attempt(replace(GONE, leader="")) == Code.NO_LEADER
-    assert await attempt(cluster(2, revisions={"1": 9, "2": 5}).with_conflicts([("2", "1")])) == Code.VOTERS_DIVERGED
+    compared = cluster(2, revisions={"1": 9, "2": 5})
+    assert await attempt(compared.with_conflicts([("2", "1")])) == Failure.DATA_DIVERGED
+    assert await attempt(compared) == Failure.DATA_DIVERGED  # writes have hidden the conflict
 
 
 async def test_absence_does_not_count_in_another_cluster_than_the_one_that_had_the_member(attempt):
@@ -119,3 +124,21 @@ async def test_crafted_name_gets_no_other_member_removed(attempt):
     status = cluster(5)
     members = (*status.members[:4], replace(status.members[4], name="etcd-3"))
     assert await attempt(replace(status, members=members)) == Failure.AMBIGUOUS_MEMBER
+
+
+def test_retired_machine_is_never_mistaken_for_another_member():
+    victim = replace(voter(4), id="abc123def4567890")
+    impostor = replace(voter(5), name=victim.id)
+    status = cluster(3, victim, impostor)
+    assert find_retired_members(status, victim.id) == (victim,)
+    assert find_retired_members(status.without(victim.id), victim.id) == find_retired_members(status, "abc123") == ()
+
+
+def test_machine_is_needed_while_no_majority_has_good_data():
+    alarms = [Alarm("1", "CORRUPT"), Alarm("2", "CORRUPT")]
+    corrupt = cluster(3, statuses={i: member_status(i, alarms=alarms) for i in "123"})
+    tied = cluster(2, revisions={"1": 7, "2": 9}).with_conflicts([("1", "2")])
+    codes = [
+        getattr(refuse_without_good_majority(status, "prod"), "code", None) for status in (corrupt, tied, cluster())
+    ]
+    assert codes == [Failure.CORRUPT_ALARM, Failure.DATA_DIVERGED, None]

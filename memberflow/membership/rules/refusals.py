@@ -6,7 +6,7 @@ from memberflow.membership.diagnosis.wording import (
     describe_divergence,
     hint_for_corrupt_alarm,
 )
-from memberflow.membership.model.status import ClusterStatus, Member
+from memberflow.membership.model.status import ClusterStatus, Member, quorum
 from memberflow.membership.model.verdicts import Refuse, StepContext
 from memberflow.membership.reasons.failures import Failure
 
@@ -48,3 +48,11 @@ def refuse_removed_by_others(context: StepContext) -> Refuse:
         "empty its data directory, then run the same command again",
         Failure.REMOVED_BY_OTHERS,
     )
+
+
+def refuse_without_good_majority(status: ClusterStatus, cluster: str) -> Refuse | None:
+    """Return a refusal unless a majority of the voters has neither diverged nor been named by a CORRUPT alarm."""
+    good = [m for m in status.voters if m.id not in status.bad_copies]
+    if len(good) >= quorum(len(status.voters)) and not status.lacks_revision_majority:
+        return None
+    return refuse_if_diverged(status, cluster) or refuse_corrupt_alarm(status, cluster)
