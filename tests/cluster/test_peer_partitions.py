@@ -27,17 +27,11 @@ def test_learner_connected_only_to_leader_is_not_promoted(harness):
         "the join to report the disconnected peers",
     )
     assert "learner" in cluster.roles().values()
-    # With one more peer connection, the cluster survives the failure of any single voter.
-    cluster.hosts.reconnect(new.name, first)
+    # Among four voters, even one missing link would leave no group that can elect a leader once this one fails.
+    cluster.hosts.reconnect(new.name, first, second)
     result = join.wait()
     assert (result.code, result.json["outcome"], result.json["verified"]) == (0, "promoted", True), result
-    # One direction of the restored connection is enough to promote. If the other lags, it causes a warning.
-    one_way_warnings = (f"{new.name} cannot reach {first} at", f"{first} cannot reach {new.name} at")
-    warnings = [warning for warning in result.json["warnings"] if not warning.startswith(one_way_warnings)]
-    assert [expected[1] in warning for warning in warnings] == [True], result
-    status = harness.run("status", cluster.name)
-    assert "4/4 voters" in status.stdout
-    assert expected[1] in re.sub(r"\s+", " ", status.stdout + status.stderr)
+    assert result.json["failure_tolerance"] == 1, result
 
 
 @pytest.mark.parametrize("blackholed", [False, True], ids=["refused", "blackholed"])

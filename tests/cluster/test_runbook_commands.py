@@ -146,12 +146,21 @@ def test_status_shows_the_voters(harness):
     assert harness.run("status", name).stdout.startswith(f"Cluster {name}: 3/3 voters healthy")
 
 
-@pytest.mark.parametrize("command", ["env prod NAME", "env prod NAME -o flags"])
+ENV_COMMANDS = ("env prod NAME", "env prod NAME -o flags", "env prod NAME -o yaml")
+
+
+@pytest.mark.parametrize("command", ENV_COMMANDS)
 def test_member_starts_with_output_of_env_command(harness, command):
-    """The member env works both as environment variables and as flags."""
+    """The member env works as environment variables, as flags, and in a configuration file."""
     scenario = join_awaiting_start(harness.cluster())
     new = scenario.member
-    if command.endswith("flags"):
+    if command.endswith("yaml"):
+        own_settings = "".join("{}: {}\n".format(*flag[2:].split("=", 1)) for flag in new.command[1:])
+        config = harness.directory / f"{new.name}-{new.peer_port}.yaml"
+        config.write_text(own_settings + scenario.member_env("-o", "yaml").stdout)
+        new.flags = (f"--config-file={config}",)
+        new.start()
+    elif command.endswith("flags"):
         flags = scenario.member_env("-o", "flags").stdout.split()
         urls = (f"--listen-client-urls={new.client_url}", f"--advertise-client-urls={new.advertised}")
         etcd_command = [
@@ -201,4 +210,4 @@ def test_cluster_recovers_from_last_surviving_voter(harness, tmp_path):
 
 
 def test_every_command_in_the_error_tables_is_tested():
-    assert {*SCENARIOS, "status prod", "env prod NAME", "env prod NAME -o flags"} == COMMANDS
+    assert {*SCENARIOS, "status prod", *ENV_COMMANDS} == COMMANDS

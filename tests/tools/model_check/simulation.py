@@ -146,6 +146,7 @@ class Simulation:
             self._paused_until = now + PAUSE_DURATION
         elif self._event is not Event.LOST:
             healthy = oracle.in_condition(world, world.voters[1:], Condition.HEALTHY)
+            healthy = [m for m in healthy if not world.are_partitioned(m, LEADER)]  # the others have shorter logs
             if elected := next((m for m in healthy if self._is_majority(m, self._acknowledges)), None):
                 self.leader, self._term = elected, self._term + 1
                 self._has_leader_at = now + (ELECTION_DURATION if self._event is Event.ELECTION else 0)
