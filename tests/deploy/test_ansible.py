@@ -7,6 +7,7 @@ import re
 import shlex
 import shutil
 import sys
+import time
 from pathlib import Path
 
 import pytest
@@ -16,7 +17,7 @@ from rollout import OUTAGE, Rollout
 
 from support.checks.write_load import WriteLoad
 from support.faults.disks import make_leader
-from support.harness.core import LOOSE, follower
+from support.harness.core import LOOSE, eventually, follower
 from support.harness.etcd_tools import skip_unavailable
 
 pytestmark = pytest.mark.timeout(900)  # each playbook run starts about twenty processes
@@ -26,6 +27,8 @@ VERSIONS = {"2.14": ["ansible-core==2.14.*"], "2.19": ["ansible-core==2.19.*", "
 [INVENTORY] = re.findall(r"^```yaml\n(.*?)^```", PAGE, re.MULTILINE | re.DOTALL)
 [PLAYBOOK_COMMAND] = re.findall(r"^ansible-playbook .*members$", PAGE, re.MULTILINE)
 [RESTART_COMMAND] = re.findall(r"^ansible-playbook .*", (ROOT / "docs" / "maintenance.md").read_text(), re.MULTILINE)
+# The default of `ok-to-stop --min-uptime` in seconds, plus the resolution of a member's uptime.
+MIN_UPTIME = 30 + 2
 # Run as `nobody`, who may write only its own files but read all, because the tools are in root's directories.
 AS_NOBODY = ("setpriv", "--reuid=65534", "--regid=65534", "--clear-groups", "--inh-caps=+dac_read_search")
 AS_NOBODY = (*AS_NOBODY, "--ambient-caps=+dac_read_search")
@@ -203,7 +206,7 @@ def run_restart_playbook(ansible, host, cluster, **variables):
         "HOME": str(host.directory),
         "LC_ALL": "C.UTF-8",
     }
-    return host.run(*shlex.split(RESTART_COMMAND), cwd=host.directory, timeout=400, **env)
+    return host.run(*shlex.split(RESTART_COMMAND), cwd=host.directory, timeout=600, **env)
 
 
 @pytest.mark.parametrize("is_gated", [True, False], ids=["gated", "control"])
@@ -229,7 +232,10 @@ def test_rolling_restart_ends_at_first_host_that_may_not_be_stopped(ansible, hos
     tasks = host.directory / "maintenance.yml"
     tasks.write_text(yaml.safe_dump([{"ansible.builtin.command": f"touch {host.directory}/{{{{ member_service }}}}"}]))
     variables = {"member_stop_timeout": "0s", "member_maintenance_tasks": str(tasks), "member_assume_connected": True}
+    started_at = max(member.started_at for member in cluster.members)
+    eventually(lambda: time.monotonic() >= started_at + MIN_UPTIME, "the voters to count for the first host's check")
     with WriteLoad(cluster) as load, (rollout := Rollout(cluster, load)).serve(host.directory / "systemctl"):
         result = run_restart_playbook(ansible, host, cluster, **variables)
     assert (result.code, "not OK to stop etcd-2" in result.stdout) == (2, True), result
+    assert "(--min-uptime)" not in result.stdout, result
     assert rollout.restarted == [path.name for path in host.directory.glob("etcd-?")] == ["etcd-1"]
