@@ -30,7 +30,7 @@ def run_on_terminal(harness):
         stdout.close()
         stderr.close()
         lines = re.split(r"[\r\n]", ESCAPE_SEQUENCE.sub("", f"{stdout.output}\n{stderr.output}"))
-        assert [line for line in lines if len(line) > COLUMNS and not PATH.fullmatch(line)] == [], args
+        assert [line for line in lines if len(line) > COLUMNS and not PATH.fullmatch(line.lstrip())] == [], args
         text = stdout.screen or PROGRESS.sub("", stderr.screen)
         for hint in suggested_commands(text):
             assert_command_works(harness, hint)
