@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Annotated, Literal
 import typer
 
 from memberflow.cli.app import INSPECT, app, examples, run
-from memberflow.cli.options import Cluster, Json, ListOutput, parse_duration_option
+from memberflow.cli.options import Cluster, Json, ListOutput, duration_option
 
 if TYPE_CHECKING:
     from memberflow.client.changes import ChangeFilter, PastChange
@@ -30,13 +30,7 @@ def changes(
         typer.Option("--outcome", metavar="OUTCOME", help="Filter by outcome (repeatable)."),
     ] = None,
     since: Annotated[
-        timedelta | None,
-        typer.Option(
-            "--since",
-            parser=parse_duration_option,
-            metavar="DURATION",
-            help="List only changes started within this period, such as 7d.",
-        ),
+        timedelta | None, duration_option("--since", "List only changes started within this period, such as 7d.")
     ] = None,
     output: ListOutput = None,
     json: Json = False,

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from memberflow.cli.app import INSPECT, app, examples, run
-from memberflow.cli.options import Cluster, Json, Output, parse_duration_option
+from memberflow.cli.options import Cluster, Json, Output, duration_option
 from memberflow.cli.terminal import error_to_json, print_hint, print_stderr, print_stdout, print_structured
 from memberflow.client.errors import DONE, REFUSED, UNAVAILABLE, USAGE, CommandError
 from memberflow.membership.reasons.lists import join_words
@@ -35,21 +35,13 @@ def ok_to_stop(
     cluster: Cluster,
     members: Annotated[list[str], typer.Argument(metavar="MEMBER...", help="Names or IDs of the members to stop.")],
     timeout: Annotated[
-        timedelta | None,
-        typer.Option(
-            "--timeout",
-            parser=parse_duration_option,
-            metavar="DURATION",
-            help="Keep checking for this long, unless waiting cannot help.",
-        ),
+        timedelta | None, duration_option("--timeout", "Keep checking for this long, unless waiting cannot help.")
     ] = None,
     min_uptime: Annotated[
         timedelta,
-        typer.Option(
+        duration_option(
             "--min-uptime",
-            parser=parse_duration_option,
-            metavar="DURATION",
-            help="Count a voter only once it has been running this long, to rule out a crash loop. 0s turns this off.",
+            "Count a voter only once it has been running this long, to rule out a crash loop. 0s turns this off.",
         ),
     ] = "30s",  # type: ignore[assignment]
     assume_connected: Annotated[

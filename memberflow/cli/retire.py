@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from memberflow.cli.app import CHANGE, app, examples, run
-from memberflow.cli.options import Cluster, Json, Output, RequestedBy, parse_duration_option
+from memberflow.cli.options import Cluster, Json, Output, RequestedBy, duration_option
 from memberflow.cli.terminal import error_to_json, print_stdout, print_structured
 from memberflow.client.errors import DONE, CommandError
 
@@ -38,13 +38,7 @@ def retire(
         ),
     ] = None,
     timeout: Annotated[
-        timedelta | None,
-        typer.Option(
-            "--timeout",
-            parser=parse_duration_option,
-            metavar="DURATION",
-            help="Give up after this long. By default, wait indefinitely.",
-        ),
+        timedelta | None, duration_option("--timeout", "Give up after this long. By default, wait indefinitely.")
     ] = None,
     requested_by: RequestedBy = "",
     output: Output = None,

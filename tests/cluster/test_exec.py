@@ -79,6 +79,21 @@ def test_a_clone_waits_and_a_lost_disk_is_replaced(harness):
     assert list((original.directory / "data").glob("member.leftover-*/snap/db"))
 
 
+def test_a_lost_disk_is_replaced_if_the_member_list_has_its_host_name(harness):
+    cluster = harness.cluster(fresh=True)
+    cluster.single_use = True
+    member = cluster.new_member()
+    member.peer = f"http://localhost:{member.peer_port}"
+    boot(cluster, member)
+    votes(cluster, member)
+    old_id = cluster.id_of(member)
+    lose_disk(member)
+    member.peer = ""  # it now advertises its IP address
+    logs(boot(cluster, member), "as learner")
+    eventually(lambda: list(cluster.roles().values()) == ["voter"] * 4, "the promotion", 120)
+    assert old_id not in cluster.roles()
+
+
 def test_a_late_mount_does_not_evict_the_member(harness):
     """The replacement is queued behind another change when the data appears."""
     cluster = harness.cluster(fresh=True)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import shutil
 
 from memberflow.membership.reasons.failures import Failure
+from support.faults.disks import hung_disk
 from support.harness.core import eventually, follower
 from support.harness.exec import boot, logs, lose_disk, votes
 
@@ -33,6 +34,17 @@ def test_only_a_failed_voter_is_retired_below_min_voters_and_none_without_quorum
 
     leader.kill()
     assert retire(cluster, voter.name, "--timeout", "0s") == (5, "ClusterUnreachable")
+
+
+def test_a_leader_with_a_hung_disk_is_retired(harness):
+    cluster = harness.cluster(fresh=True)
+    cluster.single_use = True
+    leader = cluster.leader()
+    leader_id = cluster.id_of(leader)
+    with hung_disk(leader):
+        assert retire(cluster, leader.name, "--timeout", "50s") == (0, [leader_id])
+    leader.kill()
+    assert list(cluster.roles().values()) == ["voter"] * 2
 
 
 def test_the_machines_join_is_cancelled_and_each_namesake_is_removed(harness):

@@ -110,7 +110,7 @@ class Failure(StrEnum):
 
     #: The new member did not start within `start_timeout`.
     START_TIMEOUT = "StartTimeout"
-    #: The learner made no progress for `stall_timeout` while its progress could be measured.
+    #: The learner, or whatever else the change waited for, made no progress for `stall_timeout`.
     LEARNER_STALLED = "LearnerStalled"
     #: The change took longer than `change_timeout`.
     CHANGE_TIMEOUT = "ChangeTimeout"

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Collection
+
 from memberflow.membership.diagnosis.wording import (
     describe_divergence,
     hint_for_corrupt_alarm,
@@ -50,9 +52,11 @@ def refuse_removed_by_others(context: StepContext) -> Refuse:
     )
 
 
-def refuse_without_good_majority(status: ClusterStatus, cluster: str) -> Refuse | None:
-    """Return a refusal unless a majority of the voters has neither diverged nor been named by a CORRUPT alarm."""
-    good = [m for m in status.voters if m.id not in status.bad_copies]
+def refuse_without_good_majority(
+    status: ClusterStatus, cluster: str, stopping: Collection[Member] = ()
+) -> Refuse | None:
+    """Return a refusal unless a majority of the voters has good data and is not `stopping`."""
+    good = [m for m in status.voters if m not in stopping and m.id not in status.bad_copies]
     if len(good) >= quorum(len(status.voters)) and not status.lacks_revision_majority:
         return None
     return refuse_if_diverged(status, cluster) or refuse_corrupt_alarm(status, cluster)
