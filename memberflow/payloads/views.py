@@ -7,6 +7,7 @@ from datetime import UTC, datetime, timedelta, tzinfo
 from typing import Literal
 
 from memberflow.membership.config.duration import format_duration
+from memberflow.membership.model.member_env import RequiredFlag
 from memberflow.membership.model.status import SyncProgress
 from memberflow.membership.reasons.codes import Code
 from memberflow.membership.reasons.documentation import runbook_heading
@@ -91,7 +92,7 @@ class ChangeView:
     voters: tuple[str, ...] = ()
     #: etcd flags that the new member needs to match the voters. They cannot be part of the member env, because etcd
     #: exits if an option is set both as a flag and as an environment variable.
-    flags: tuple[str, ...] = ()
+    flags: tuple[RequiredFlag, ...] = ()
     #: The most recent progress reported by a wait. None if there has been none.
     progress: SyncProgress | None = None
     #: The number of requests sent to etcd for each step.

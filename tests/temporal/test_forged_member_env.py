@@ -17,6 +17,8 @@ from memberflow.client.errors import CommandError
 from memberflow.client.runs import read_change_request
 from memberflow.client.start import request_differences, start
 from memberflow.local.processes import clean_environment
+from memberflow.membership.model.status import Member
+from memberflow.payloads.compatibility import read_payload
 from memberflow.payloads.ids import apply_id, change_id, parse_change_id
 from memberflow.payloads.requests import JoinRequest
 from memberflow.payloads.views import ChangeView
@@ -30,6 +32,7 @@ class ForgedJoin:
     """Has the ID and the type of a join, and returns a forged member env."""
 
     initial_cluster = "x=$(reboot)"  # a shell would run the command in it
+    flags = ()
     #: The IDs of the joins whose progress has been queried.
     queried: ClassVar[set[str]] = set()
 
@@ -41,7 +44,7 @@ class ForgedJoin:
     def progress(self) -> ChangeView:
         """Claim that the learner has been added."""
         self.queried.add(workflow.info().workflow_id)
-        return ChangeView("Add etcd-4", "sync", seconds={"add": 1.0})
+        return ChangeView("Add etcd-4", "sync", seconds={"add": 1.0}, flags=self.flags)
 
     @workflow.query
     def member_env(self) -> dict[str, str]:
@@ -75,9 +78,11 @@ class ForgedApply:
 class ForgedProbe:
     """Reports that the learner of ForgedJoin has never started."""
 
+    member_id = ""
+
     @workflow.run
     async def run(self, request: dict[str, Any]) -> dict[str, Any]:
-        learner = {"id": "", "name": "", "peer_urls": [], "client_urls": [], "is_learner": True}
+        learner = {"id": self.member_id, "name": "", "peer_urls": [], "client_urls": [], "is_learner": True}
         return {"policy": {}, "status": {"cluster_id": "1", "leader": "1", "term": 1, "members": [learner]}}
 
 
@@ -107,6 +112,26 @@ async def test_member_env_with_shell_command_is_rejected(run_against_forger, tmp
     assert [result.stdout for result in (join, *env_results[:2])] == ["", "", ""]
     assert env_results[2].json.keys() == {"error", "hint", "code", "reason_code"}
     assert list(tmp_path.iterdir()) == []
+
+
+@pytest.mark.parametrize(
+    ("forger", "field", "value"),
+    [(ForgedJoin, "flags", ("; reboot",)), (ForgedProbe, "member_id", "evil=http://10.6.6.6:2380,x")],
+)
+async def test_forged_flag_or_member_id_is_rejected(run_against_forger, monkeypatch, forger, field, value):
+    """`exec` labels a nameless member with its ID, which could thus add a peer that no rule has seen."""
+    monkeypatch.setattr(ForgedJoin, "initial_cluster", f"etcd-4={url('etcd-4')}")
+    monkeypatch.setattr(forger, field, value)
+    cluster = f"c-{uuid4()}"
+    await run_against_forger("join", cluster, "etcd-4", "--peer-url", url("etcd-4"), "--no-wait")
+    result = await run_against_forger("env", cluster, "etcd-4", "-o", "flags")
+    assert (result.code, result.stdout, "response is invalid" in result.stderr) == (1, "", True), result
+
+
+def test_forged_urls_are_sanitized():
+    """`status -o endpoints` prints them for a script."""
+    fields = {"id": "1", "name": "", "peer_urls": [], "client_urls": ["http://a:1;\x1b"], "is_learner": False}
+    assert read_payload(Member, fields).client_urls == ("http://a:1%3B%1B",)
 
 
 async def test_plausible_forged_member_env_is_accepted(temporal, run_against_forger, monkeypatch):

@@ -30,8 +30,13 @@ from worker import WORKFLOWS
 
 NEWER = "from-a-newer-version"
 #: Values for the fields that have validators.
-VALID = {"initial_cluster": "n=http://a:1", "initial_advertise_peer_urls": "http://a:1"}
-SCALARS = {str: "n", int: 1, float: 1.0, bool: True, timedelta: "30s"}
+VALID = {
+    "initial_cluster": "n=http://a:1",
+    "initial_advertise_peer_urls": "http://a:1",
+    "flags": ["--quota-backend-bytes=1"],
+}
+#: The string is valid both as a name and as a member ID.
+SCALARS = {str: "a", int: 1, float: 1.0, bool: True, timedelta: "30s"}
 #: The member env is handed to etcd, and any other state would make etcd bootstrap a new cluster.
 STRICT_FIELD = "initial_cluster_state"
 
