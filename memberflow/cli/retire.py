@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 def retire(
     cluster: Cluster,
     name: Annotated[
-        str, typer.Argument(metavar="NAME", help="Name of the machine's member (its ETCD_NAME), or the member's ID.")
+        str, typer.Argument(metavar="NAME", help="Name of the machine's member (its ETCD_NAME), or its full ID.")
     ],
     min_voters: Annotated[
         int | None,

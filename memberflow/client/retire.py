@@ -21,7 +21,7 @@ from memberflow.client.inspect import fetch_change_plan, probe
 from memberflow.client.outcomes import exit_code
 from memberflow.client.runs import Handle, find_run
 from memberflow.client.start import start
-from memberflow.membership.model.verdicts import Check, Wait, first_refusal
+from memberflow.membership.model.verdicts import Check, StepContext, Wait, first_refusal
 from memberflow.membership.reasons.codes import Code
 from memberflow.membership.reasons.commands import format_command
 from memberflow.membership.reasons.errors import UnknownCluster
@@ -30,6 +30,7 @@ from memberflow.membership.reasons.reason import Reason
 from memberflow.membership.rules.cluster import check_identity
 from memberflow.membership.rules.old_member import find_retired_members, refuse_ambiguous_member
 from memberflow.membership.rules.refusals import refuse_without_good_majority
+from memberflow.membership.rules.remove import refuse_to_lose_good_data
 from memberflow.payloads.ids import change_id, describe_change, lock_id
 from memberflow.payloads.requests import RemoveRequest
 from memberflow.settings import Settings
@@ -87,6 +88,10 @@ class Retirement:
         members = find_retired_members(probed.status, name)
         if len(members) > 1:
             raise self._held_back(refuse_ambiguous_member(name, members))
+        namesake = next((m for m in probed.status.members if m.name == name and not m.is_zombie), None)
+        if namesake and not members and name not in self.removed:
+            message = f"{name} is read as a member ID, but it is also the name of member {namesake.id}"
+            raise self._held_back(Reason(message, "to retire that member, specify its ID", Failure.AMBIGUOUS_MEMBER))
         # By ID, so that it does not matter whether a member with this name has been removed before.
         request = self._request.model_copy(update={"member": members[0].id if members else _NO_MEMBER})
         # Even without a member: only the preflight compares the cluster's ID with that of past changes.
@@ -98,6 +103,11 @@ class Retirement:
         self._revision_conflicts = status.health.revision_conflicts if status.health else self._revision_conflicts
         self._require_passed(plan.checks)
         if members:
+            # The dry run, like the removal itself, lacks the conflicts that earlier attempts have proven.
+            voter = next((m for m in status.voters if m.id == request.member), None)
+            context = StepContext(cluster, status.cluster_id, name, member_id=request.member)
+            if voter and (refusal := refuse_to_lose_good_data(status, context)):
+                raise self._held_back(refusal)
             self._removal, _ = await start(client, settings, request)
             return False
         if refusal := refuse_without_good_majority(status, cluster):

@@ -30,7 +30,7 @@ from memberflow.membership.reasons.documentation import Section
 from memberflow.membership.reasons.failures import TIMEOUTS, Failure
 from memberflow.membership.reasons.reason import Reason
 from memberflow.membership.rules.cluster import wait_if_unstable
-from memberflow.membership.rules.old_member import matches_member
+from memberflow.membership.rules.old_member import find_retired_members
 from memberflow.membership.steps import ROLLBACK
 from memberflow.payloads.outcomes import SUCCESSES, Outcome
 
@@ -105,8 +105,8 @@ def failing_voters(observed: Observation) -> dict[str, Reason]:
             problem = f"has failed: it is {describe_failure(status, voter)}"
         else:
             continue
-        namesakes = [m for m in status.members if matches_member(voter.name, m.id, m.name)]
-        name = voter.name if is_valid_name(voter.name) and namesakes == [voter] else voter.id
+        is_named = is_valid_name(voter.name) and find_retired_members(status, voter.name) == (voter,)
+        name = voter.name if is_named else voter.id
         warnings[voter.id] = Reason(
             f"{voter.label} {problem}. It may hold up this machine, which never replaces a voter that is still running",
             f"repair it, or if its machine is going away, run `{format_command('retire', observed.cluster, name)}`",

@@ -47,6 +47,17 @@ def test_a_leader_with_a_hung_disk_is_retired(harness):
     assert list(cluster.roles().values()) == ["voter"] * 2
 
 
+def test_a_voter_whose_peer_port_is_blocked_is_retired(harness):
+    """It still dials the others and votes, but etcd accepts no successor while the leader cannot dial it."""
+    cluster = harness.cluster(hosts=True)
+    voter = follower(cluster)
+    voter_id = cluster.id_of(voter)
+    cluster.hosts.cut(*((m.name, voter.name) for m in cluster.members if m is not voter))
+    voter.kill()
+    cluster.revive(voter)
+    assert retire(cluster, voter.name, "--timeout", "30s") == (0, [voter_id])
+
+
 def test_the_machines_join_is_cancelled_and_each_namesake_is_removed(harness):
     cluster = harness.cluster(fresh=True)
     member = cluster.new_member("retired")

@@ -59,6 +59,13 @@ def test_every_other_rule_applies(status, policy, requested, code):
     assert REMOVE.evaluate(status, context("3", policy, retiring=True, requested_min_voters=requested)).code == code
 
 
+def test_voter_that_no_peer_can_dial_is_retired_because_etcd_rejects_its_successor():
+    status = cluster(disconnected=(("1", "3"), ("2", "3")))
+    assert REMOVE.evaluate(status, context("3")).code == Failure.TOO_FEW_VOTERS
+    assert REMOVE.evaluate(status, context("3", retiring=True)) == Ready()
+    assert REMOVE.evaluate(status, context("2", retiring=True)).code == Failure.TOO_FEW_VOTERS
+
+
 def test_min_voters_requires_retiring():
     with pytest.raises(ValidationError, match="min_voters: applies only to a retirement"):
         RemoveRequest(cluster="prod", member="etcd-3", min_voters=5)
@@ -77,9 +84,9 @@ def test_a_forged_input_cannot_relax_min_voters(requested, forged):
 
 
 @pytest.fixture
-def attempt(monkeypatch):
+def attempt(monkeypatch, request):
     """Return a function that makes an attempt, which sees these statuses in turn, and returns its reason code."""
-    retirement = retire.Retirement(REQUEST)
+    retirement = retire.Retirement(REQUEST.model_copy(update={"member": getattr(request, "param", "etcd-3")}))
     monkeypatch.setattr(retire, "find_run", AsyncMock(return_value=None))
     monkeypatch.setattr(retire, "start", AsyncMock(side_effect=AssertionError("a removal was submitted")))
 
@@ -116,6 +123,18 @@ async def test_absence_does_not_count_in_another_cluster_than_the_one_that_had_t
     assert await attempt(replace(GONE, cluster_id="bad")) == Failure.WRONG_CLUSTER
 
 
+async def test_hidden_divergence_still_holds_back_the_removal_of_the_tie_breaker(attempt):
+    compared = cluster(down=("3",), revisions={"1": 9, "2": 5})
+    assert await attempt(compared.with_conflicts([("2", "1")])) == Failure.DATA_DIVERGED
+    assert await attempt(compared) == Failure.DATA_DIVERGED
+
+
+async def test_corrupt_alarm_is_left_to_a_person(attempt):
+    """It may name a good member, and no successor can join until it is disarmed."""
+    statuses = {i: member_status(i, alarms=[Alarm("3", "CORRUPT")]) for i in "123"}
+    assert await attempt(cluster(statuses=statuses)) == Failure.CORRUPT_ALARM
+
+
 async def test_member_that_joins_during_an_attempt_is_noticed(attempt):
     assert await attempt(GONE, cluster(4), cluster()) == Failure.TOO_FEW_VOTERS
 
@@ -132,6 +151,17 @@ def test_retired_machine_is_never_mistaken_for_another_member():
     status = cluster(3, victim, impostor)
     assert find_retired_members(status, victim.id) == (victim,)
     assert find_retired_members(status.without(victim.id), victim.id) == find_retired_members(status, "abc123") == ()
+
+
+@pytest.mark.parametrize("text", ["ABC123DEF4567890", "0xabc123def4567890", str(0xABC123DEF4567890)])
+def test_every_spelling_of_a_full_id_is_found(text):
+    member = replace(voter(4), id="abc123def4567890")
+    assert find_retired_members(cluster(3, member), text) == (member,)
+
+
+@pytest.mark.parametrize("attempt", ["1798333003123"], indirect=True)
+async def test_voter_whose_name_looks_like_an_id_does_not_count_as_absent(attempt):
+    assert await attempt(cluster(3, replace(voter(4), name="1798333003123"))) == Failure.AMBIGUOUS_MEMBER
 
 
 def test_machine_is_needed_while_no_majority_has_good_data():
