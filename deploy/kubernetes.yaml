@@ -16,6 +16,10 @@ data:
     ca = "/run/secrets/etcd/ca.crt"
     cert = "/run/secrets/etcd/client.crt"
     key = "/run/secrets/etcd/client.key"
+
+    [clusters.prod.allow]
+    peer_urls = ["https://10.0.0.0/24:2380"]
+    force = false
 ---
 apiVersion: apps/v1
 kind: Deployment

@@ -1,5 +1,8 @@
 # Runs the etcd cluster `prod`. Every pod starts through `memberflow exec`, which restarts the member, joins it, or
 # replaces it after a lost volume. docs/kubernetes.md describes the Secrets, the first boot and scaling.
+#
+# Every pod holds a Temporal credential. The cluster therefore needs its own Temporal namespace and CA, and the `allow`
+# table from that page.
 apiVersion: v1
 kind: Service
 metadata:

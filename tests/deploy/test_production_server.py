@@ -57,7 +57,8 @@ def test_dead_member_replaced_by_id_while_visibility_is_down(harness, production
     dead_id = cluster.id_of(dead)
     with production_temporal.without_visibility():
         by_name = cluster.replace(dead.name, new).command
-        command = f"`memberflow replace {cluster.name} {dead_id} {new.name} --peer-url {new.peer_url}`"
+        options = f"--peer-url {new.peer_url} --env-file {harness.directory / cluster.name / new.name}.env --json"
+        command = f"`memberflow replace {cluster.name} {dead_id} {new.name} {options}`"
         eventually(lambda: command in by_name.stderr_so_far(), "the suggested command")
         assert harness.run("cancel", cluster.name, new.name).code == 0
         by_name.wait()
