@@ -66,6 +66,18 @@ def test_voter_that_no_peer_can_dial_is_retired_because_etcd_rejects_its_success
     assert REMOVE.evaluate(status, context("2", retiring=True)).code == Failure.TOO_FEW_VOTERS
 
 
+@pytest.mark.parametrize(("voters", "undialable"), [(3, "1"), (5, "5")], ids=["the leader", "one of five"])
+def test_voter_that_no_peer_can_dial_waits_for_a_successor_that_etcd_accepts(voters, undialable):
+    ids = [str(number) for number in range(1, voters + 1)]
+    status = cluster(
+        voters,
+        statuses={i: member_status(i, version="3.6.12") for i in ids},
+        disconnected=tuple((i, undialable) for i in ids if i != undialable),
+    )
+    verdict = REMOVE.evaluate(status, context(undialable, retiring=True, requested_min_voters=voters))
+    assert verdict.code == Failure.TOO_FEW_VOTERS
+
+
 def test_min_voters_requires_retiring():
     with pytest.raises(ValidationError, match="min_voters: applies only to a retirement"):
         RemoveRequest(cluster="prod", member="etcd-3", min_voters=5)
