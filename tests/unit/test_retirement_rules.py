@@ -78,6 +78,11 @@ def test_voter_that_no_peer_can_dial_waits_for_a_successor_that_etcd_accepts(vot
     assert verdict.code == Failure.TOO_FEW_VOTERS
 
 
+def test_voter_that_no_peer_can_dial_keeps_the_failure_tolerance_beside_an_unknown_voter():
+    status = cluster(5, down=("2",), unknown_voters=("2",), disconnected=(("1", "3"), ("4", "3"), ("5", "3")))
+    assert REMOVE.evaluate(status, context("3", retiring=True)).code == Failure.QUORUM_AT_RISK
+
+
 def test_min_voters_requires_retiring():
     with pytest.raises(ValidationError, match="min_voters: applies only to a retirement"):
         RemoveRequest(cluster="prod", member="etcd-3", min_voters=5)
