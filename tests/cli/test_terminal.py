@@ -57,7 +57,7 @@ def assert_command_works(harness, hint):
 
 
 def test_join_lifecycle_and_refused_removals(harness, run_on_terminal, tmp_path):
-    cluster = harness.cluster()
+    cluster = harness.cluster(fresh=True)  # `changes` would also list those of earlier tests, whose names can be long
     new, name, voter = cluster.new_member(), cluster.name, cluster.members[0].name
     url = ("--peer-url", new.peer_url)
     assert run_on_terminal("status", name)[1].startswith(
