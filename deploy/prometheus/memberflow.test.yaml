@@ -116,16 +116,16 @@ tests:
   - name: a repeated failure of the same type fires the alert again
     interval: 1m
     input_series:
-      - {series: 'memberflow_changes_total{cluster="prod", operation="join", outcome="failed", failure="LearnerStalled"}', values: "1x180 2x200"}
+      - {series: 'memberflow_changes_total{cluster="prod", operation="join", outcome="failed", failure="StallTimeout"}', values: "1x180 2x200"}
     alert_rule_test:
       - {eval_time: 179m, alertname: MemberflowChangeFailed, exp_alerts: []}
       - {eval_time: 260m, alertname: MemberflowChangeFailed, exp_alerts: []}
       - eval_time: 190m
         alertname: MemberflowChangeFailed
         exp_alerts:
-          - exp_labels: {severity: warning, cluster: prod, operation: join, failure: LearnerStalled}
+          - exp_labels: {severity: warning, cluster: prod, operation: join, failure: StallTimeout}
             exp_annotations:
-              summary: A join operation on cluster prod failed with LearnerStalled
+              summary: A join operation on cluster prod failed with StallTimeout
               description: Run `memberflow changes prod` to see the reason.
               runbook_url: docs/runbook.md#memberflowchangefailed
 

@@ -331,7 +331,7 @@ def _wait_if_peer_lacks_tls(observed: Observation, status: ClusterStatus) -> Wai
                 f"move every member to https first (see {Section.FROM_HTTP_TO_HTTPS}). If `etcdctl member list` "
                 "does not show that URL, another client of the Temporal namespace is forging responses"
             )
-            return Wait(message, hint, code=Failure.INSECURE_PEER_URL)
+            return Wait(message, hint, code=Failure.PEER_SCHEME_MISMATCH)
     return None
 
 

@@ -276,7 +276,7 @@ def test_a_successor_prints_the_retire_command_for_a_voter_with_a_hung_disk(harn
 def test_a_machine_with_peer_tls_submits_nothing_to_a_cluster_without(harness):
     cluster = harness.cluster()
     new = cluster.new_member(peer="https://127.0.0.1:1")
-    logs(boot(cluster, new), "(InsecurePeerURL)")
+    logs(boot(cluster, new), "(PeerSchemeMismatch)")
     assert "requested" not in new.process.log.read_text()
 
 
@@ -296,7 +296,7 @@ async def test_a_forged_rollback_does_not_rename_a_voters_data(harness):
     votes(cluster, new)
     outcome = harness.run("watch", cluster.name, new.name, "--json").json
     new.kill()
-    outcome |= {"outcome": "rolled-back", "failure": "LearnerStalled", "attempts": {"add": 1, "rollback": 1}}
+    outcome |= {"outcome": "rolled-back", "failure": "StallTimeout", "attempts": {"add": 1, "rollback": 1}}
     client = await Client.connect(harness.server.address)
     async with Worker(client, task_queue="forger", workflows=[ForgedJoin]):
         forged = await client.start_workflow(ForgedJoin.run, outcome, id=cluster.workflow_id(new), task_queue="forger")
@@ -342,7 +342,7 @@ def test_a_rolled_back_learner_joins_again_but_a_removed_voter_does_not(harness)
     strand_learner(cluster, member)
     assert "replace this machine's former member" in member.process.log.read_text()
     outcome = harness.run("watch", cluster.name, member.name, "--json").json
-    assert (outcome["failure"], outcome["reason"].startswith("the former")) == ("LearnerStalled", True), outcome
+    assert (outcome["failure"], outcome["reason"].startswith("the former")) == ("StallTimeout", True), outcome
     del cluster.policy["stall_timeout"]
 
     logs(boot(cluster, member, TEMPORAL_ADDRESS="127.0.0.1:1"), "permanently removed")

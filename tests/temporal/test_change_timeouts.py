@@ -43,7 +43,7 @@ async def test_stall_timeout_rolls_back(make_scenario):
 
     scenario.cluster.on_added = on_added
     code, outcome = await failure(await scenario.join())
-    assert (code, outcome.outcome) == ("LearnerStalled", "rolled-back")
+    assert (code, outcome.outcome) == ("StallTimeout", "rolled-back")
     assert "no progress for" in outcome.reason
     assert scenario.applied == ["add", "remove"]
 
@@ -60,7 +60,7 @@ async def test_stall_timeout_covers_disconnected_peers(make_scenario):
 
     scenario.cluster.on_added = on_added
     code, outcome = await failure(await scenario.join())
-    assert (code, outcome.outcome) == ("LearnerStalled", "rolled-back")
+    assert (code, outcome.outcome) == ("StallTimeout", "rolled-back")
     assert "etcd-9 cannot reach each other (open port 2380 between" in outcome.reason
     assert scenario.applied == ["add", "remove"]
 
@@ -69,6 +69,6 @@ async def test_foreign_learner_timeout_names_the_learner_and_leaves_it(make_scen
     scenario = make_scenario(3, foreign_learner_timeout="15s")
     scenario.cluster.add_learner((url("foreign"),))
     code, outcome = await failure(await scenario.join())
-    assert (code, outcome.outcome, scenario.applied) == ("ForeignLearner", "failed", ["add"])
+    assert (code, outcome.outcome, scenario.applied) == ("ForeignLearnerTimeout", "failed", ["add"])
     assert url("foreign") in outcome.reason
     assert f"remove it with `memberflow remove {scenario.name} {scenario.added().id}`" in outcome.reason

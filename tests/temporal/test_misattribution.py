@@ -106,7 +106,7 @@ async def test_replacement_at_the_old_address_with_another_scheme_is_refused(mak
     old = scenario.member("etcd-3")
     old.peer_urls = ("http://127.0.0.1:2380",)
     scenario.cluster.kill(old.id)
-    assert (await failure(await scenario.replace(old.id, at="https://127.0.0.1:2380")))[0] == "InsecurePeerURL"
+    assert (await failure(await scenario.replace(old.id, at="https://127.0.0.1:2380")))[0] == "PeerSchemeMismatch"
     assert scenario.applied == []
 
 

@@ -243,7 +243,7 @@ async def test_a_machine_with_peer_tls_never_joins_a_peer_without(machine, capfd
     machine.status = replace(honest, members=(*honest.members, intruder))
     await machine.run(5)
     assert len(machine.submitted) == (forged_from != "the start")
-    assert f"intruder (6) at {url} (InsecurePeerURL)" in capfd.readouterr().err
+    assert f"intruder (6) at {url} (PeerSchemeMismatch)" in capfd.readouterr().err
 
     if forged_from != "the start":
         machine.status = honest

@@ -1,9 +1,9 @@
 """
 Stable reason codes for changes that are refused, fail, time out or are cancelled.
 
-Each value is the failure type that the Temporal UI shows for the workflow. The last group is an exception: it stops a
-step, but the change reports a warning and succeeds. Errors of individual etcd requests keep etcd's own names and are
-listed in `etcd_errors.py`. The comments below are user documentation: `docs/reference.md` is generated from them.
+Each value is the failure type that the Temporal UI shows for the workflow. Errors of individual etcd requests keep
+etcd's own names and are listed in `etcd_errors.py`. The comments below are user documentation: `docs/reference.md` is
+generated from them.
 """
 
 from __future__ import annotations
@@ -36,8 +36,8 @@ class Failure(StrEnum):
     NAME_CONFLICT = "NameConflict"
     #: Another member already uses one of the new member's peer URLs.
     PEER_URL_CONFLICT = "PeerURLConflict"
-    #: A new peer URL uses a different scheme from the voters' peer URLs, so it would not be secured like theirs.
-    INSECURE_PEER_URL = "InsecurePeerURL"
+    #: A new peer URL uses http although a voter uses https, or https although no voter does.
+    PEER_SCHEME_MISMATCH = "PeerSchemeMismatch"
     #: An existing member has a peer URL that cannot be put into a member env, so no new member could start.
     UNSUPPORTED_PEER_URL = "UnsupportedPeerURL"
     #: The `[clusters.NAME.allow]` table in the worker's clusters file does not permit the request.
@@ -58,7 +58,7 @@ class Failure(StrEnum):
     CLIENTS_NOT_UPDATED = "ClientsNotUpdated"
     #: The request would remove a voter, but was already older than `change_timeout` when a worker first checked the
     #: cluster.
-    EXPIRED = "Expired"
+    REQUEST_EXPIRED = "RequestExpired"
     #: The replacement cannot be performed in the requested order.
     ORDER_IMPOSSIBLE = "OrderImpossible"
     #: The old member is still running and would have to be removed first, but the new member could not join right now.
@@ -100,7 +100,7 @@ class Failure(StrEnum):
     #: The change retried so many times that it had to stop, to leave room in its workflow history for the rollback.
     TOO_MANY_ATTEMPTS = "TooManyAttempts"
     #: An apply stopped because another client cancelled or terminated one of its changes.
-    STEP_ENDED = "StepEnded"
+    APPLY_INTERRUPTED = "ApplyInterrupted"
     #: An apply stopped because another client reverted one of its completed changes.
     UNDONE_BY_OTHERS = "UndoneByOthers"
     #: An activity failed with an unexpected error.
@@ -110,30 +110,25 @@ class Failure(StrEnum):
 
     #: The new member did not start within `start_timeout`.
     START_TIMEOUT = "StartTimeout"
-    #: The learner, or whatever else the change waited for, made no progress for `stall_timeout`.
-    LEARNER_STALLED = "LearnerStalled"
+    #: The change made no progress for `stall_timeout`: a learner did not catch up, or peers stayed disconnected.
+    STALL_TIMEOUT = "StallTimeout"
     #: The change took longer than `change_timeout`.
     CHANGE_TIMEOUT = "ChangeTimeout"
     #: A learner that memberflow did not add occupied the learner slot for 30 minutes.
-    FOREIGN_LEARNER = "ForeignLearner"
+    FOREIGN_LEARNER_TIMEOUT = "ForeignLearnerTimeout"
 
     # ---- Cancelled ----
 
     #: The change was cancelled.
     CANCELLED = "Cancelled"
 
-    # ---- Reported as a warning; the change succeeds ----
-
-    #: The request took effect, but the cluster could not be reached afterward to verify the result.
-    UNVERIFIED = "Unverified"
-
 
 #: The failures that mean that a change timed out.
 TIMEOUTS = frozenset(
     {
         Failure.START_TIMEOUT,
-        Failure.LEARNER_STALLED,
+        Failure.STALL_TIMEOUT,
         Failure.CHANGE_TIMEOUT,
-        Failure.FOREIGN_LEARNER,
+        Failure.FOREIGN_LEARNER_TIMEOUT,
     }
 )
