@@ -29,7 +29,7 @@ from memberflow.membership.reasons.commands import format_command
 from memberflow.membership.reasons.documentation import Section
 from memberflow.membership.reasons.failures import TIMEOUTS, Failure
 from memberflow.membership.reasons.reason import Reason
-from memberflow.membership.rules.cluster import wait_if_unstable
+from memberflow.membership.rules.common_guards import wait_if_unstable
 from memberflow.membership.rules.old_member import find_retired_members
 from memberflow.membership.steps import ROLLBACK
 from memberflow.payloads.outcomes import SUCCESSES, Outcome

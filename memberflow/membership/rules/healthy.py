@@ -8,7 +8,8 @@ from memberflow.membership.model.status import ClusterStatus, State
 from memberflow.membership.reasons.codes import Code
 from memberflow.membership.reasons.lists import join_words
 from memberflow.membership.reasons.reason import Reason
-from memberflow.membership.rules.cluster import blocking_alarm, wait_if_unstable
+from memberflow.membership.rules.cluster import blocking_alarm
+from memberflow.membership.rules.common_guards import wait_if_unstable
 
 
 def find_health_problem(status: ClusterStatus, cluster: str, *, assume_connected: bool = False) -> Reason | None:
