@@ -42,7 +42,7 @@ class Identity:
     member_id: str
 
 
-class ChangeRun(NamedTuple):
+class RunRef(NamedTuple):
     """A run of a change in Temporal, as the join record names it."""
 
     workflow_id: str

@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import NoReturn
 
 from memberflow.client.errors import DONE, USAGE, CommandError
-from memberflow.exec.disk import ChangeRun, Disk, FreeSpace
+from memberflow.exec.disk import Disk, FreeSpace, RunRef
 from memberflow.exec.etcd_command import EtcdCommand, read_etcd_command
 from memberflow.exec.wal import read_identity
 from memberflow.membership.reasons.escaping import escape_control_chars
@@ -120,7 +120,7 @@ def write_join_record(command: EtcdCommand, workflow_id: str, run_id: str) -> No
         log(f"warning: cannot write {path}: {error.strerror}")
 
 
-def read_join_record(command: EtcdCommand) -> ChangeRun | None:
+def read_join_record(command: EtcdCommand) -> RunRef | None:
     """Return the change that added the member, or None if there is no valid record."""
     path, flags = join_record_path(command), os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK  # a pipe would block
     with (
@@ -129,7 +129,7 @@ def read_join_record(command: EtcdCommand) -> ChangeRun | None:
         os.fdopen(os.open(path.name, flags, dir_fd=directory), "rb") as file,
     ):
         workflow_id, run_id = (file.read() or b"").decode().split()
-        return ChangeRun(workflow_id, run_id)
+        return RunRef(workflow_id, run_id)
     return None
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 
-from memberflow.exec.disk import ChangeRun, Disk, FreeSpace, Identity, Paths
+from memberflow.exec.disk import Disk, FreeSpace, Identity, Paths, RunRef
 from memberflow.membership.config.policy import Policy
 from memberflow.membership.model.status import ClusterStatus, Member, State
 from memberflow.membership.reasons.failures import Failure
@@ -23,7 +23,7 @@ _MAX_OBSERVATION_GAP = 90.0
 class OpenChange:
     """An open join or replacement whose new member has this member's name."""
 
-    run: ChangeRun
+    run: RunRef
     request: NewMemberRequest
     #: The ID of the member that it has added or adopted. Empty before that.
     member_id: str = ""
@@ -55,7 +55,7 @@ class Ending:
 class Followed:
     """The change that this process last submitted, saw open, or found in the join record."""
 
-    run: ChangeRun
+    run: RunRef
     #: None for a change from the join record that has not been seen open.
     request: NewMemberRequest | None = None
     #: Whether `exec` has cancelled it, or may have done so before this process started.
@@ -144,7 +144,7 @@ class Observation:
     #: The next three are None if they are unknown.
     free_space: FreeSpace | None = None
     identity: Identity | None = None
-    join_record: ChangeRun | None = None
+    join_record: RunRef | None = None
 
     @property
     def members(self) -> tuple[Member, ...]:
@@ -177,7 +177,7 @@ def with_change(observed: Observation, change: OpenChange | None, ending: Ending
     if change:
         # A cancellation that precedes this process may be its predecessor's own, and a restart means "try again".
         is_withdrawn = change.cancel_requested and not was_joining
-        if followed and not followed.ending and followed.run in (change.run, ChangeRun(change.run.workflow_id)):
+        if followed and not followed.ending and followed.run in (change.run, RunRef(change.run.workflow_id)):
             is_withdrawn = followed.is_withdrawn
         repeat = observed.request_to_repeat if is_withdrawn else None
         return replace(observed, followed=Followed(change.run, change.request, is_withdrawn), request_to_repeat=repeat)

@@ -14,7 +14,7 @@ from memberflow.client.inspect import probe
 from memberflow.client.new_member import open_change_adding
 from memberflow.client.runs import Handle, find_run, read_change_request
 from memberflow.client.start import start
-from memberflow.exec.disk import ChangeRun
+from memberflow.exec.disk import RunRef
 from memberflow.exec.observation import Ending, Followed, OpenChange
 from memberflow.membership.reasons.failures import Failure
 from memberflow.membership.reasons.reason import Reason
@@ -39,7 +39,7 @@ class Temporal:
         status = await open_change_adding(await self._connect(), self._settings, cluster, name)
         if status is None:
             return None
-        run = ChangeRun(status.run.workflow_id, status.run.run_id)
+        run = RunRef(status.run.workflow_id, status.run.run_id)
         request = followed.request if followed and followed.run == run else None
         return OpenChange(
             run,
@@ -51,7 +51,7 @@ class Temporal:
             claimed_by=status.view.claimed_by if status.view else "",
         )
 
-    async def read_ending(self, run: ChangeRun) -> Ending | None:
+    async def read_ending(self, run: RunRef) -> Ending | None:
         """Return how the change has ended, or None if it is open."""
         try:
             status = await read_change_status(await self._connect(), await self._handle(run))
@@ -64,14 +64,14 @@ class Temporal:
         was_stopped = status.run.cancel_requested or status.run.status == "terminated"
         return Ending(status.end, was_stopped or status.end.failure == Failure.CANCELLED)
 
-    async def submit(self, request: NewMemberRequest) -> ChangeRun:
+    async def submit(self, request: NewMemberRequest) -> RunRef:
         handle, _ = await start(await self._connect(), self._settings, request)
-        return ChangeRun(handle.id)
+        return RunRef(handle.id)
 
-    async def claim(self, run: ChangeRun, claimant: str) -> None:
+    async def claim(self, run: RunRef, claimant: str) -> None:
         await (await self._handle(run)).signal("claim", claimant)
 
-    async def cancel(self, run: ChangeRun, cause: str) -> None:
+    async def cancel(self, run: RunRef, cause: str) -> None:
         """Request cancellation of the change, unless it has ended."""
         client = await self._connect()
         if (found := await find_run(client, run.workflow_id, run.run_id or None)) and found.is_open:
@@ -81,10 +81,10 @@ class Temporal:
         self._client = self._client or await connect(self._settings, self._runtime)
         return self._client
 
-    async def _handle(self, run: ChangeRun) -> Handle:
+    async def _handle(self, run: RunRef) -> Handle:
         return (await self._connect()).get_workflow_handle(run.workflow_id, run_id=run.run_id or None)
 
-    async def _read_request(self, run: ChangeRun) -> NewMemberRequest:
+    async def _read_request(self, run: RunRef) -> NewMemberRequest:
         request_type = JoinRequest if parse_change_id(run.workflow_id)[1] == "join" else ReplaceRequest
         request = await read_change_request(await self._connect(), await self._handle(run))
         try:

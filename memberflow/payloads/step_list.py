@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from enum import Enum
 
 
-class Step(Enum):
+class UIStep(Enum):
     """A line of progress output. The values are the line's text."""
 
     PREFLIGHT = "Running preflight checks"
@@ -24,14 +24,14 @@ class Step(Enum):
 
 #: The stage that proves a step has begun. The sync stage covers both START and SYNC, so only a promotion proves SYNC.
 STAGE_OF_STEP = {
-    Step.PREFLIGHT: "preflight",
-    Step.ADD: "add",
-    Step.START: "sync",
-    Step.SYNC: "promote",
-    Step.PROMOTE: "promote",
-    Step.MOVE_LEADER: "move-leader",
-    Step.REMOVE: "remove",
-    Step.ROLLBACK: "rollback",
+    UIStep.PREFLIGHT: "preflight",
+    UIStep.ADD: "add",
+    UIStep.START: "sync",
+    UIStep.SYNC: "promote",
+    UIStep.PROMOTE: "promote",
+    UIStep.MOVE_LEADER: "move-leader",
+    UIStep.REMOVE: "remove",
+    UIStep.ROLLBACK: "rollback",
 }
 
 
@@ -47,26 +47,26 @@ class StepList:
     remove_first: bool = False
 
     @property
-    def steps(self) -> list[Step]:
-        join = [Step.ADD, Step.START, Step.SYNC, Step.PROMOTE, Step.VERIFY_VOTER, Step.ROLLBACK]
-        removal = [Step.MOVE_LEADER, Step.REMOVE]
-        return [Step.PREFLIGHT, Step.LOCK, *(removal + join if self.remove_first else join + removal)]
+    def steps(self) -> list[UIStep]:
+        join = [UIStep.ADD, UIStep.START, UIStep.SYNC, UIStep.PROMOTE, UIStep.VERIFY_VOTER, UIStep.ROLLBACK]
+        removal = [UIStep.MOVE_LEADER, UIStep.REMOVE]
+        return [UIStep.PREFLIGHT, UIStep.LOCK, *(removal + join if self.remove_first else join + removal)]
 
     @property
-    def numbered(self) -> list[Step]:
+    def numbered(self) -> list[UIStep]:
         """The steps that every such join or replacement goes through. A removal has only one, so it has no number."""
-        numbered = [] if self.operation == "remove" else [Step.ADD, Step.START, Step.SYNC, Step.PROMOTE]
+        numbered = [] if self.operation == "remove" else [UIStep.ADD, UIStep.START, UIStep.SYNC, UIStep.PROMOTE]
         if self.operation == "replace" and self.old_member:
-            numbered.insert(0 if self.remove_first else len(numbered), Step.REMOVE)
+            numbered.insert(0 if self.remove_first else len(numbered), UIStep.REMOVE)
         return numbered
 
-    def title(self, step: Step) -> str:
+    def title(self, step: UIStep) -> str:
         """Return the step's line, such as `[1/4] Adding etcd-4 as a learner`."""
         title, numbered = step.value.format(new=self.member, old=self.old_member or self.member), self.numbered
         return f"[{numbered.index(step) + 1}/{len(numbered)}] {title}" if step in numbered else title
 
-    def before(self, current: Step | None, finished_stages: Collection[str]) -> list[Step]:
+    def before(self, current: UIStep | None, finished_stages: Collection[str]) -> list[UIStep]:
         """Return the steps that ran before `current`, or all that ran if it is None."""
         steps = self.steps[: self.steps.index(current)] if current else self.steps
-        implied = {Step.SYNC: Step.START, Step.PROMOTE: Step.SYNC}.get(current) if current else None
+        implied = {UIStep.SYNC: UIStep.START, UIStep.PROMOTE: UIStep.SYNC}.get(current) if current else None
         return [step for step in steps if STAGE_OF_STEP.get(step) in finished_stages or step is implied]

@@ -15,7 +15,7 @@ from memberflow.membership.reasons.escaping import escape_markdown
 from memberflow.membership.reasons.reason import Reason
 from memberflow.payloads.ids import APPLY
 from memberflow.payloads.outcomes import Outcome
-from memberflow.payloads.step_list import Step, StepList
+from memberflow.payloads.step_list import StepList, UIStep
 
 Stage = Literal[
     "preflight",
@@ -105,7 +105,7 @@ class ChangeView:
     #: The outcome. None while the change is running.
     end: Outcome | None = None
 
-    def current_step(self, progress: SyncProgress | None, wait_code: str) -> Step | None:
+    def current_step(self, progress: SyncProgress | None, wait_code: str) -> UIStep | None:
         """
         Return the step in progress. None if the change has ended, or if this version does not know its stage.
 
@@ -113,16 +113,16 @@ class ChangeView:
         """
         has_started = progress is not None and progress.phase not in ("not started", "unknown")
         return {
-            "preflight": Step.PREFLIGHT,
-            "lock": Step.LOCK if wait_code in _LOCK_WAITS else Step.PREFLIGHT,
-            "add": Step.ADD,
-            "sync": Step.SYNC if has_started or "promote" in self.seconds else Step.START,
-            "promote": Step.PROMOTE,
-            "verify-promotion": Step.PROMOTE if "promote" in self.seconds else Step.VERIFY_VOTER,
-            "move-leader": Step.MOVE_LEADER,
-            "remove": Step.REMOVE,
-            "verify-removal": Step.REMOVE,
-            "rollback": Step.ROLLBACK,
+            "preflight": UIStep.PREFLIGHT,
+            "lock": UIStep.LOCK if wait_code in _LOCK_WAITS else UIStep.PREFLIGHT,
+            "add": UIStep.ADD,
+            "sync": UIStep.SYNC if has_started or "promote" in self.seconds else UIStep.START,
+            "promote": UIStep.PROMOTE,
+            "verify-promotion": UIStep.PROMOTE if "promote" in self.seconds else UIStep.VERIFY_VOTER,
+            "move-leader": UIStep.MOVE_LEADER,
+            "remove": UIStep.REMOVE,
+            "verify-removal": UIStep.REMOVE,
+            "rollback": UIStep.ROLLBACK,
         }.get(self.stage)
 
 
@@ -163,15 +163,15 @@ def _render_steps(view: ChangeView) -> list[str]:
     current = view.current_step(view.progress, view.wait_code)
     past = step_list.before(current, view.seconds)
     states = dict.fromkeys(past, "done")
-    if current is Step.ROLLBACK or (view.end and view.end.failure):
-        states.update((step, "stopped") for step in [step for step in past if step is not Step.ROLLBACK][-1:])
-    if view.end and view.end.outcome not in ("rolled-back", "cancelled") and Step.ROLLBACK in past:
-        states[Step.ROLLBACK] = "ended"  # the outcome says whether the learner is gone
+    if current is UIStep.ROLLBACK or (view.end and view.end.failure):
+        states.update((step, "stopped") for step in [step for step in past if step is not UIStep.ROLLBACK][-1:])
+    if view.end and view.end.outcome not in ("rolled-back", "cancelled") and UIStep.ROLLBACK in past:
+        states[UIStep.ROLLBACK] = "ended"  # the outcome says whether the learner is gone
     lines = [f"- {escape_markdown(step_list.title(step))}: {state}" for step, state in states.items()]
     if current:
-        state = view.start_deadline.describe(UTC) if current is Step.START and view.start_deadline else "in progress"
+        state = view.start_deadline.describe(UTC) if current is UIStep.START and view.start_deadline else "in progress"
         lines.append(f"- **{escape_markdown(step_list.title(current))}: {state}**")
-    if current and current is not Step.ROLLBACK:
+    if current and current is not UIStep.ROLLBACK:
         ahead = step_list.steps[step_list.steps.index(current) + 1 :]
         lines += [f"- {escape_markdown(step_list.title(step))}" for step in ahead if step in step_list.numbered]
     return lines

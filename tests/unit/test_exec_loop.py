@@ -9,7 +9,7 @@ from status_builders import NEW_URL, cluster, learner
 
 from memberflow.client.errors import UNAVAILABLE, CommandError
 from memberflow.exec import launch
-from memberflow.exec.disk import ChangeRun
+from memberflow.exec.disk import RunRef
 from memberflow.exec.etcd_command import read_etcd_command
 from memberflow.exec.loop import Boot, first_observation
 from memberflow.exec.observation import Ending, OpenChange
@@ -50,7 +50,7 @@ class Machine:
             await self.loop.step()
 
     def open(self, request):
-        self.change = OpenChange(ChangeRun(request.workflow_id, f"run-{len(self.endings)}"), request)
+        self.change = OpenChange(RunRef(request.workflow_id, f"run-{len(self.endings)}"), request)
 
     def add_learner(self, url=NEW_URL):
         self.status = replace(self.status, members=(*self.status.members, learner("", url=url)))
@@ -59,7 +59,7 @@ class Machine:
     def end(self, kind, failure=None):
         run, self.change = self.change.run, None
         outcome = Outcome(cluster="prod", member="etcd-9", outcome=kind, failure=failure, **run._asdict())
-        self.endings[run] = self.endings[ChangeRun(run.workflow_id)] = Ending(outcome, kind == "cancelled")
+        self.endings[run] = self.endings[RunRef(run.workflow_id)] = Ending(outcome, kind == "cancelled")
 
     def mount_data(self):
         for path in (self.data_dir / "member/wal/0.wal", self.data_dir / "member/snap/db"):
@@ -82,7 +82,7 @@ class Machine:
     async def submit(self, request):
         self.submitted.append(request)
         self.open(request)
-        return ChangeRun(request.workflow_id)
+        return RunRef(request.workflow_id)
 
     async def claim(self, _run, claimant):
         self.change = replace(self.change, claimed_by=claimant)
