@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable
+from dataclasses import replace
 
 from memberflow.membership.model.status import DISCONNECTED, FAILED, ClusterStatus, Member, State
 from memberflow.membership.model.verdicts import Warn
@@ -71,6 +72,11 @@ def hint_for_foreign_learner(cluster: str, status: ClusterStatus, learner: Membe
     if learner.id not in status.statuses and (progress is None or progress.state == "StateProbe"):
         return f"{remove_hint}, since it is unresponsive"
     return f"promote it with `memberflow join {cluster} {learner.name}`" if is_valid_name(learner.name) else remove_hint
+
+
+def leave_to_change(warning: Warn, change: str | None) -> Warn:
+    """Name the open change that deals with a warning, such as "the join of etcd-4", instead of giving advice."""
+    return replace(warning, message=f"{warning.message}; {change} is in progress", hint="") if change else warning
 
 
 def describe_unresponsive_voter(cluster: str, status: ClusterStatus, voter: Member) -> Warn:
