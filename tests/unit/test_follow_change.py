@@ -9,9 +9,10 @@ from temporalio.service import RPCError, RPCStatusCode
 from memberflow.cli.member_env import MemberEnvWriter
 from memberflow.client.errors import FAILED, UNAVAILABLE, USAGE, CommandError
 from memberflow.client.follow import describe_interruption, describe_outage, poll_interval
-from memberflow.client.outcomes import parse_outcome
+from memberflow.client.outcomes import parse_response
 from memberflow.client.runs import Run
 from memberflow.client.start import make_request, request_differences
+from memberflow.payloads.outcomes import Outcome
 from memberflow.payloads.requests import JoinRequest, RemoveRequest, ReplaceRequest
 
 JOIN = {"cluster": "prod", "name": "n", "peer_urls": ["http://a:2380", "http://b:2380"], "requested_by": "alice"}
@@ -60,7 +61,7 @@ def test_differing_flag_is_reported_as_on_or_off():
 def test_invalid_outcome_is_reported_as_command_error():
     """It must not crash the client, and its value is shown."""
     with pytest.raises(CommandError) as caught:
-        parse_outcome({"cluster": "prod", "outcome": "moved"})
+        parse_response(Outcome, {"cluster": "prod", "outcome": "moved"})
     assert (caught.value.code, "moved" in caught.value.message) == (FAILED, True)
 
 

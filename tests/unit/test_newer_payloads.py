@@ -18,13 +18,14 @@ from temporalio import workflow
 
 from memberflow.cli.run_change import format_outcome
 from memberflow.client.errors import FAILED
-from memberflow.client.outcomes import exit_code, parse_outcome
+from memberflow.client.outcomes import exit_code, parse_response
 from memberflow.clusters import ClusterTable
 from memberflow.membership.config.policy import Policy
 from memberflow.membership.model.member_env import MemberEnv
 from memberflow.membership.model.status import SyncProgress
 from memberflow.payloads.compatibility import alternatives, choices, field_types, read_payload
 from memberflow.payloads.inspection import Probe
+from memberflow.payloads.outcomes import Outcome
 from memberflow.payloads.requests import JoinRequest
 from worker import WORKFLOWS
 
@@ -127,6 +128,6 @@ def test_member_env_never_bootstraps_a_cluster():
 
 def test_unknown_outcome_is_not_a_success():
     fields = {"cluster": "prod", "member": "n", "workflow_id": "memberflow:prod:join:n", "run_id": "r"}
-    outcome = parse_outcome({**fields, "outcome": NEWER})
+    outcome = parse_response(Outcome, {**fields, "outcome": NEWER})
     assert (outcome.outcome, exit_code(outcome)) == ("unknown", FAILED)
     assert "use the same version as the workers" in format_outcome(outcome)
