@@ -1,6 +1,5 @@
 # Publishes a release when a version tag is pushed: wheel, self-contained executables, SBOM, checksums and image.
-# Before the first release, test this workflow with a tag such as v0.1.0-rc1. Record the version and date of every
-# release in CHANGELOG.md.
+# CONTRIBUTING.md describes the procedure.
 name: release
 on:
   push:
@@ -15,6 +14,15 @@ jobs:
     timeout-minutes: 60
     steps:
       - run: git clone --quiet --depth 1 --branch "$GITHUB_REF_NAME" "$GITHUB_SERVER_URL/$GITHUB_REPOSITORY" .
+      - name: Check the tag against the version and the changelog
+        run: |
+          fail() { echo "Error: $1" >&2; exit 1; }
+          version=$(sed -n 's/^version = "\(.*\)"/\1/p' pyproject.toml)
+          semver=${version/rc/-rc} # Python spells 1.2.3-rc1 as 1.2.3rc1
+          [[ $GITHUB_REF_NAME == "v$semver" ]] || fail "tag $GITHUB_REF_NAME does not match version $version in pyproject.toml"
+          grep -qxF "version: $semver" deploy/provisioning/ansible/galaxy.yml || fail "the version in galaxy.yml is not $semver"
+          [[ $semver == *-rc* ]] || grep -q "^## \[${version//./\\.}\]" CHANGELOG.md || fail "CHANGELOG.md has no section for $version"
+          echo "VERSION=$version" >>"$GITHUB_ENV"
       - name: Let the tests hang a member's disk with strace
         run: |
           sudo apt-get update -q
@@ -24,10 +32,8 @@ jobs:
       - name: Insert release URLs into the release notes and alerting rules
         run: |
           repo_url="$GITHUB_SERVER_URL/$GITHUB_REPOSITORY" tag="$GITHUB_REF_NAME"
-          version=$(sed -n 's/^version = "\(.*\)"/\1/p' pyproject.toml)
-          [[ $tag == "v$version"* ]] || { echo "Error: tag $tag does not match version $version" >&2; exit 1; }
           image="ghcr.io/${GITHUB_REPOSITORY,,}:${tag#v}"
-          sed -i "s|FILES|$repo_url/releases/download/$tag|; s|VERSION|$version|; s|PAGES|$repo_url/blob/$tag|g; s|IMAGE|$image|" deploy/release.md
+          sed -i "s|FILES|$repo_url/releases/download/$tag|g; s|VERSION|$VERSION|g; s|PAGES|$repo_url/blob/$tag|g; s|IMAGE|$image|" deploy/release.md
           sed -i "s|runbook_url: |&$repo_url/blob/$tag/|" deploy/prometheus/memberflow.rules.yaml
           echo "IMAGE=$image" >>"$GITHUB_ENV"
       - run: make dist ARCH="x86_64 aarch64"
@@ -42,5 +48,6 @@ jobs:
         env:
           GH_TOKEN: ${{ github.token }}
         run: |
-          [[ $GITHUB_REF_NAME == *-* ]] && prerelease=--prerelease
-          gh release create "$GITHUB_REF_NAME" dist/* --verify-tag ${prerelease:-} --notes-file deploy/release.md
+          flags=(--verify-tag --notes-file deploy/release.md)
+          [[ $VERSION != *rc* ]] || flags+=(--prerelease)
+          gh release create "$GITHUB_REF_NAME" dist/* "${flags[@]}"

@@ -51,9 +51,9 @@ def install_commands(method, release_url):
         assert [line.split()[1] for line in lines] == ["demo", "test", "install"]
         # Skip `make test`, which this test suite already covers. The installation must not depend on the cache.
         return [lines[0], lines[2], "export MEMBERFLOW_CACHE=/dev/null/unusable"]
-    curl, chmod, uv_install = documented_commands(release_notes(release_url))
+    *install_file, uv_install = documented_commands(release_notes(release_url))
     if method == "file":
-        return [curl, chmod, "memberflow demo"]
+        return [*install_file, "memberflow demo"]
     install_uv = ['export PATH="$HOME/.local/bin:$PATH"', "pipx install uv"]
     return [*install_uv, uv_install.replace("uv tool", "pipx") if method == "pipx" else uv_install, "memberflow demo"]
 

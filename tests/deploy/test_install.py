@@ -8,17 +8,17 @@ import os
 import re
 import shutil
 import subprocess
-import tomllib
 import zipfile
 from pathlib import Path
 
 import pytest
 import yaml
 from bare_debian import copy_repository
-from provisioning import ROOT, documented_command, run, uv
+from provisioning import PAGE, ROOT, VERSION, documented_command, release_notes, run, serve_directory, uv
 
 from memberflow.local.programs import PROGRAMS
 from support.harness.dev_server import temporal_cli
+from support.harness.etcd_tools import skip_unavailable
 
 TIMEOUT = 10 * 60
 SYSTEM_PATH = "/usr/local/bin:/usr/bin:/bin"
@@ -156,19 +156,84 @@ def test_wheel_pins_tested_dependency_versions(dist):
 
 
 @pytest.mark.timeout(TIMEOUT)
+def test_documented_size_of_executable_is_within_five_percent(dist):
+    executable = only_match(dist, "*.pyz")
+    with zipfile.ZipFile(executable) as file:
+        measured = [executable.stat().st_size / 1e6, sum(entry.file_size for entry in file.infolist()) / 1e6]
+    [documented] = re.findall(r"(\d+) MB, or (\d+) MB unpacked", " ".join(PAGE.split()))
+    assert list(map(int, documented)) == pytest.approx(measured, rel=0.05)
+
+
+# ---- The release workflow ----
+
+
+def run_release_step(name, directory, tag, **variables):
+    """Run the step of the release workflow whose name contains `name`. It exports variables to the file `env`."""
+    workflow = yaml.safe_load((ROOT / ".github" / "workflows" / "release.yml").read_text())
+    [script] = [step["run"] for step in workflow["jobs"]["release"]["steps"] if name in step.get("name", "")]
+    env = {"GITHUB_SERVER_URL": "https://forge.example", "GITHUB_REPOSITORY": "Us/memberflow", "PATH": SYSTEM_PATH}
+    env |= {"GITHUB_REF_NAME": tag, "GITHUB_ENV": str(directory / "env"), **variables}
+    return run("bash", "-e", "-c", script, env=env, cwd=directory)
+
+
+@pytest.mark.parametrize(
+    ("tag", "version", "collection_version", "heading", "error"),
+    [
+        ("v1.2.3", "1.2.3", "1.2.3", "[1.2.3] - 2030-01-31", ""),
+        ("v1.2.3-rc1", "1.2.3rc1", "1.2.3-rc1", "[Unreleased]", ""),
+        ("v1.2.3", "1.2.3", "1.2.3", "[Unreleased]", "no section for 1.2.3"),
+        ("v1.2.3", "1.2.3", "1.2.3", "[1.2.3-rc1] - 2030-01-31", "no section for 1.2.3"),
+        ("v1.2.3-rc1", "1.2.3", "1.2.3", "[1.2.3] - 2030-01-31", "does not match version 1.2.3"),
+        ("v1.2.3-rc2", "1.2.3rc1", "1.2.3-rc1", "[Unreleased]", "does not match version 1.2.3rc1"),
+        ("v1.2.3", "1.2.3rc1", "1.2.3-rc1", "[1.2.3] - 2030-01-31", "does not match version 1.2.3rc1"),
+        ("v1.2.30", "1.2.3", "1.2.3", "[1.2.3] - 2030-01-31", "does not match version 1.2.3"),
+        ("v1.2.3-rc1", "1.2.3rc1", "1.2.3", "[Unreleased]", "galaxy.yml is not 1.2.3-rc1"),
+    ],
+)
+def test_release_workflow_checks_tag(tmp_path, tag, version, collection_version, heading, error):
+    """A release candidate needs a version of its own, and a final release needs a section in the changelog."""
+    galaxy = tmp_path / "deploy" / "provisioning" / "ansible" / "galaxy.yml"
+    galaxy.parent.mkdir(parents=True)
+    galaxy.write_text(f"name: memberflow\nversion: {collection_version}\n")
+    (tmp_path / "pyproject.toml").write_text((ROOT / "pyproject.toml").read_text().replace(VERSION, version, 1))
+    (tmp_path / "CHANGELOG.md").write_text(f"## {heading}\n\nThe next release will be 1.2.3.\n")
+    result = run_release_step("Check the tag", tmp_path, tag)
+    if error:
+        assert (result.code, error in result.stderr) == (1, True), result
+    else:
+        assert (result.code, (tmp_path / "env").read_text()) == (0, f"VERSION={version}\n"), result
+
+
+@pytest.mark.parametrize(
+    ("tag", "version", "is_candidate"), [("v1.2.3", "1.2.3", False), ("v1.2.3-rc1", "1.2.3rc1", True)]
+)
+def test_only_release_candidate_is_published_as_prerelease(tmp_path, tag, version, is_candidate):
+    (tmp_path / "gh").symlink_to("/bin/echo")
+    result = run_release_step("Publish", tmp_path, tag, VERSION=version, PATH=f"{tmp_path}:{SYSTEM_PATH}")
+    assert (result.code, "--prerelease" in result.stdout.split()) == (0, is_candidate), result
+
+
+@pytest.mark.parametrize("case", ["intact", "altered", "not listed"])
+def test_release_notes_install_only_verified_executable(tmp_path, case):
+    executable, installed = tmp_path / f"memberflow-{VERSION}-linux-x86_64.pyz", tmp_path / "bin" / "memberflow"
+    executable.write_text("another program" if case == "altered" else "the program")
+    listed_name = "other.pyz" if case == "not listed" else executable.name
+    (tmp_path / "SHA256SUMS").write_text(f"{hashlib.sha256(b'the program').hexdigest()}  {listed_name}\n")
+    with serve_directory(tmp_path) as url:
+        script = re.findall(r"^```sh\n(.*?)^```", release_notes(url), re.MULTILINE | re.DOTALL)[0]
+        script = script.replace("/usr/local/bin", str(installed.parent))
+        result = run("sh", "-c", script, env={"PATH": SYSTEM_PATH, "TMPDIR": str(tmp_path)}, cwd=tmp_path)
+    assert (result.code == 0, os.access(installed, os.X_OK)) == (case == "intact",) * 2, result
+
+
+@pytest.mark.timeout(TIMEOUT)
 def test_release_workflow_inserts_release_urls(dist, tmp_path):
     """Each URL in the release notes and alerting rules points to an artifact or a file in this repository."""
-    for name in ("pyproject.toml", "deploy/release.md", "deploy/prometheus/memberflow.rules.yaml"):
+    for name in ("deploy/release.md", "deploy/prometheus/memberflow.rules.yaml"):
         (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
         shutil.copy(ROOT / name, tmp_path / name)
-    workflow = yaml.safe_load((ROOT / ".github" / "workflows" / "release.yml").read_text())
-    [step] = [step["run"] for step in workflow["jobs"]["release"]["steps"] if "release URLs" in step.get("name", "")]
-    env = {"GITHUB_SERVER_URL": "https://forge.example", "GITHUB_REPOSITORY": "Us/memberflow", "PATH": SYSTEM_PATH}
-    env |= {"GITHUB_REF_NAME": "v9", "GITHUB_ENV": str(tmp_path / "env")}
-    wrong_tag = run("bash", "-eo", "pipefail", "-c", step, env=env, cwd=tmp_path)
-    assert (wrong_tag.code, "tag v9 does not match version" in wrong_tag.stderr) == (1, True), wrong_tag
-    tag = env["GITHUB_REF_NAME"] = "v" + tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["version"]
-    result = run("bash", "-eo", "pipefail", "-c", step, env=env, cwd=tmp_path)
+    tag = f"v{VERSION}"
+    result = run_release_step("release URLs", tmp_path, tag, VERSION=VERSION)
     assert result.code == 0, result
     texts = [(tmp_path / "deploy" / name).read_text() for name in ("release.md", "prometheus/memberflow.rules.yaml")]
     assert (tmp_path / "env").read_text().removeprefix("IMAGE=").strip() in texts[0]
@@ -177,7 +242,8 @@ def test_release_workflow_inserts_release_urls(dist, tmp_path):
         set(re.findall(rf"{repo_url}/{kind}/{tag}/([\w./-]+)", "".join(texts)))
         for kind in ("releases/download", "blob")
     )
-    assert files == {path.name for path in dist.iterdir() if path.suffix in (".pyz", ".whl")}
+    assert files == {path.name for path in dist.iterdir() if path.suffix in (".pyz", ".whl")} | {"SHA256SUMS"}
+    assert not re.search("FILES|VERSION|PAGES|IMAGE", texts[0])
     assert pages == {"README.md", "CHANGELOG.md", "docs/runbook.md"}
     assert texts[1].count(f"runbook_url: {repo_url}") == texts[1].count("runbook_url: ")
 
@@ -185,6 +251,8 @@ def test_release_workflow_inserts_release_urls(dist, tmp_path):
 @pytest.mark.timeout(TIMEOUT)
 def test_github_workflows_pass_actionlint():
     """The workflows cannot be run locally, so they are at least linted."""
+    if not shutil.which("shellcheck"):
+        skip_unavailable("actionlint checks the scripts only with shellcheck: apt-get install shellcheck")
     linter = "github.com/rhysd/actionlint/cmd/actionlint@v1.7.12"
     result = run(
         "go", "run", linter, *(ROOT / ".github" / "workflows").iterdir(), env=dict(os.environ), timeout=TIMEOUT
