@@ -28,7 +28,7 @@ def exec_etcd(
     ] = None,
 ) -> None:
     """
-    Start etcd, joining the cluster first if the member has no data.
+    Start etcd, joining the cluster first if the member has no data (experimental).
 
     Use it as a prefix of etcd's start command, at every boot. A member with data starts even without Temporal. A new
     member joins, and one that has lost its disk replaces its former self. With replace_dead_after in the policy, a new
@@ -36,6 +36,8 @@ def exec_etcd(
 
     It never bootstraps a cluster by itself. For a cluster's first boot, create the file `bootstrap` in each member's
     WAL directory (by default DATA_DIR/member/wal).
+
+    Experimental: try it in staging first. Its options may change.
     """
     from memberflow.exec import launch
     from memberflow.exec.etcd_command import read_etcd_command

@@ -45,12 +45,14 @@ def retire(
     json: Json = False,
 ) -> None:
     """
-    Remove the member of a machine that is going away, as soon as that is safe.
+    Remove the member of a machine that is going away, as soon as that is safe (experimental).
 
     A voter that has failed is removed at once, even if fewer than min_voters voters remain. Any other voter waits for
     its successor. A name that is not in the cluster counts as removed.
 
     Terminate the machine only after exit code 0, and run the command again once it is gone.
+
+    Experimental: try it in staging first. Its options may change.
     """
     from memberflow.client.start import make_request
     from memberflow.payloads.requests import RemoveRequest
