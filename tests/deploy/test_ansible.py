@@ -24,8 +24,9 @@ pytestmark = pytest.mark.timeout(900)  # each playbook run starts about twenty p
 ANSIBLE = EXAMPLES / "ansible"
 # The versions in Debian 12 and 13.
 VERSIONS = {"2.14": ["ansible-core==2.14.*"], "2.19": ["ansible-core==2.19.*", "ansible-lint==26.*"]}
-[INVENTORY] = re.findall(r"^```yaml\n(.*?)^```", PAGE, re.MULTILINE | re.DOTALL)
+[INVENTORY, PLAY] = re.findall(r"^```yaml\n(.*?)^```", PAGE, re.MULTILINE | re.DOTALL)
 [PLAYBOOK_COMMAND] = re.findall(r"^ansible-playbook .*members$", PAGE, re.MULTILINE)
+[PLAY_COMMAND] = re.findall(r"^ansible-playbook .*add-member.yml$", PAGE, re.MULTILINE)
 [RESTART_COMMAND] = re.findall(r"^ansible-playbook .*", (ROOT / "docs" / "maintenance.md").read_text(), re.MULTILINE)
 # The default of `ok-to-stop --min-uptime` in seconds, plus the resolution of a member's uptime.
 MIN_UPTIME = 30 + 2
@@ -97,7 +98,7 @@ class Playbook:
             "member_peer_urls": [member.peer_url],
         }
 
-    def run(self, *options, **variables):
+    def run(self, *options, command=PLAYBOOK_COMMAND, **variables):
         inventory = yaml.safe_load(INVENTORY)
         [documented_vars] = inventory["etcd"]["hosts"].values()
         inventory["etcd"]["hosts"] = {self.name: {**documented_vars, **self.host_vars, **variables}}
@@ -111,7 +112,7 @@ class Playbook:
             "HOME": "/mnt",
             "LC_ALL": "C.UTF-8",
         }
-        command = shlex.join([*AS_NOBODY, *shlex.split(PLAYBOOK_COMMAND), *options])
+        command = shlex.join([*AS_NOBODY, *shlex.split(command), *options])
         script = (
             f"mount --bind {self.sudoers} /etc/sudoers && mount --bind {self.home} /mnt && cd /mnt && exec {command}"
         )
@@ -151,6 +152,32 @@ def test_playbook_adds_and_removes_member(ansible, host, harness):
     removed = playbook.run(member_state="absent")
     assert removed.code == 0, removed
     assert new.name not in host.voters(cluster)
+
+
+@pytest.mark.parametrize("is_replacement", [False, True], ids=["join", "replaces"])
+def test_documented_play_adds_member_without_exec(is_replacement, ansible, host, harness):
+    """The unit runs plain etcd with the file that the play writes."""
+    cluster = harness.cluster()
+    cluster.single_use = True
+    old, new = follower(cluster), cluster.new_member()
+    playbook = Playbook(ansible, host, cluster, new)
+    env_file, unit = host.directory / "join.env", host.directory / "unit.sh"
+    etcd = re.sub(r" --(name|initial-\S+)=\S+", "", playbook.etcd_command)
+    unit.write_text(f"set -a && . {env_file} && exec {etcd}")
+    playbook.exec_start.write_text(f"sh {unit}")
+    play = PLAY.replace("/etc/etcd/join.env", str(env_file))
+    if is_replacement:
+        play = play.replace("        peer_urls:", f'        replaces: "{cluster.id_of(old)}"\n        peer_urls:')
+    (playbook.home / "add-member.yml").write_text(play)
+
+    check_mode = playbook.run("--check", "--diff", command=PLAY_COMMAND)
+    assert (check_mode.code, len(cluster.member_list()), env_file.exists()) == (0, 3, False), check_mode
+
+    joined = playbook.run(command=PLAY_COMMAND)
+    assert joined.code == 0, joined
+    assert (new.name in host.voters(cluster), old.name in host.voters(cluster)) == (True, not is_replacement)
+    second_run = playbook.run(command=PLAY_COMMAND)
+    assert (second_run.code, "changed=0" in second_run.stdout) == (0, True), second_run
 
 
 def test_playbook_requires_a_unit_with_exec(ansible, host, harness):
