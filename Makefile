@@ -19,7 +19,7 @@ N ?= 4
 PYTEST = $(RUN) pytest -n $(N) --dist loadfile --no-loadscope-reorder --durations=15
 # Fetch the programs up front, where the progress is visible and no test timeout applies.
 FETCH = $(RUN) memberflow fetch temporal && $(RUN) memberflow fetch etcd
-FIRST := tests/guarantees tests/contract tests/unit
+FIRST := tests/guarantees tests/cli/test_json_output.py tests/contract tests/unit
 test: $(UV)
 	@$(FETCH)
 	$(PYTEST) $(FIRST)

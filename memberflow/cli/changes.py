@@ -73,11 +73,11 @@ def _print_table(matches: list[PastChange]) -> None:
         columns += ["WORKFLOW ID", "RUN ID"]
     rows = [
         [
-            change.began[5:16].replace("T", " "),
+            change.started_at[5:16].replace("T", " "),
             _describe_request(change),
             change.outcome,
             "-" if change.seconds is None else format_seconds(change.seconds),
-            change.by or "-",
+            change.requested_by or "-",
             change.workflow_id,
             change.run_id,
         ][: len(columns)]

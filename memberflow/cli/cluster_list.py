@@ -14,6 +14,7 @@ from memberflow.cli.terminal import (
     print_stderr,
     print_stdout,
     print_structured,
+    reason_to_json,
     terminal_width,
 )
 from memberflow.client.changes import list_open_changes
@@ -28,8 +29,8 @@ _COLUMNS = ("CLUSTER", "HEALTHY VOTERS", "FAILURE TOLERANCE", "VERSION", "OPEN C
 async def print_cluster_list(client: Client, listing: ClusterList) -> None:
     """Print one row per cluster, worst first, and then the most serious finding of each."""
     entries, changes = sorted(listing.clusters, key=_severity), await _open_changes(client, listing)
-    clusters = [{**asdict(entry), "changes": changes[entry.cluster]} for entry in entries]
-    if print_structured({**asdict(listing), "clusters": clusters}, names=[e.cluster for e in listing.clusters]):
+    clusters = [_to_json(entry, changes[entry.cluster]) for entry in entries]
+    if print_structured({"clusters": clusters}, names=[e.cluster for e in listing.clusters]):
         return
     rows = [[entry.cluster, *_health_cells(entry), _describe_changes(changes[entry.cluster])] for entry in entries]
     print(*format_table(_COLUMNS, rows, terminal_width(sys.stdout)), sep="\n")
@@ -38,6 +39,17 @@ async def print_cluster_list(client: Client, listing: ClusterList) -> None:
         for entry in affected:
             print_stdout(f"Warning: {entry.cluster}: {(entry.problem or entry.warnings[0]).message}.", 2)
         print_hint(f"show a cluster's details: `memberflow status {affected[0].cluster}`", to_stdout=True)
+
+
+def _to_json(entry: Reachability, changes: list[str]) -> dict[str, object]:
+    return {
+        "cluster": entry.cluster,
+        "health": asdict(entry.health) if entry.health else None,
+        "lacks_quorum": entry.lacks_quorum,
+        "changes": changes,
+        "warnings": [reason_to_json(warning) for warning in entry.warnings],
+        "problem": reason_to_json(entry.problem) if entry.problem else None,
+    }
 
 
 def _severity(entry: Reachability) -> tuple[object, ...]:

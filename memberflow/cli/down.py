@@ -21,7 +21,7 @@ def down(output: Output = None, json: Json = False) -> None:
     server = find(state_dir())
     if server:
         server.stop()
-    if not print_structured({"folder": str(state_dir()), "stopped": server is not None}):
+    if not print_structured({"directory": str(state_dir()), "stopped": server is not None}):
         print_stderr(
             "Stopped the dev server. Its data is kept." if server else f"No dev server is running in {state_dir()}."
         )

@@ -10,7 +10,14 @@ import typer
 
 from memberflow.cli.app import INSPECT, app, examples, run
 from memberflow.cli.options import Cluster, Json, Output, duration_option
-from memberflow.cli.terminal import error_to_json, print_hint, print_stderr, print_stdout, print_structured
+from memberflow.cli.terminal import (
+    error_to_json,
+    print_hint,
+    print_stderr,
+    print_stdout,
+    print_structured,
+    reason_to_json,
+)
 from memberflow.client.errors import DONE, REFUSED, UNAVAILABLE, USAGE, CommandError
 from memberflow.membership.reasons.lists import join_words
 
@@ -81,8 +88,7 @@ async def _ok_to_stop(request: StopRequest, timeout: float) -> int:
     except CommandError as error:
         print_structured({**result, "ok": False, **error_to_json(error)})
         raise
-    entries = [{"code": w.code, "message": w.message, "hint": w.hint} for w in warnings]
-    if not print_structured({**result, "ok": True, "warnings": entries}):
+    if not print_structured({**result, "ok": True, "warnings": [reason_to_json(w) for w in warnings]}):
         print_stdout(f"OK to stop {join_words(request.members)}: {request.cluster} keeps its quorum.")
         for warning in warnings:
             print_stderr(f"Warning: {warning.message}.")

@@ -40,7 +40,7 @@ from memberflow.membership.reasons.commands import format_command
 from memberflow.membership.reasons.failures import TIMEOUTS
 from memberflow.payloads.apply import ApplyRequest
 from memberflow.payloads.ids import describe_change, parse_change_id
-from memberflow.payloads.outcomes import SUCCESSES, Outcome
+from memberflow.payloads.outcomes import INTERNAL_FIELDS, SUCCESSES, Outcome
 from memberflow.payloads.requests import ChangeRequest, ReplaceRequest
 from memberflow.settings import Settings
 
@@ -257,7 +257,7 @@ def _follow_up_hint(outcome: Outcome) -> str | None:
 
 def outcome_to_json(outcome: Outcome) -> dict[str, Any]:
     """Return the outcome as a JSON object without null fields. `member_id` is always present, and may be null."""
-    fields = outcome.model_dump(mode="json", exclude_none=True)
+    fields = outcome.model_dump(mode="json", exclude_none=True, exclude=INTERNAL_FIELDS)
     fields["warnings"] = [keep_options(warning) for warning in outcome.warnings]
     if outcome.hint:
         fields["hint"] = keep_options(outcome.hint)

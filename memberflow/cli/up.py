@@ -107,7 +107,7 @@ def _print_server_info(background: SupervisorConnection) -> None:
     from memberflow.cli.session import NOT_ISOLATED_WARNING, describe_ui_address
 
     info = background.info
-    if print_structured(info):
+    if print_structured({key: info[key] for key in ("address", "ui", "clusters_file")}):
         return
     print_stderr(f"A local Temporal dev server and a worker are running for {info['clusters_file']}")
     print_stderr(describe_ui_address(background))

@@ -28,6 +28,8 @@ OutcomeKind = Literal[
 ]
 #: The outcomes of a successful change.
 SUCCESSES = frozenset({"promoted", "already-voter", "removed", "already-removed", "replaced", "applied", "no-changes"})
+#: The fields that only later runs of a change read. The CLI and the reference omit them.
+INTERNAL_FIELDS = {"leaving"}
 
 
 class Outcome(BaseModel):

@@ -91,7 +91,7 @@ def test_invalid_temporal_configuration_exits_with_2(harness, env, message):
     result = harness.run("doctor", "--json", env={**harness.env, **env})
     assert result.code == 2, result
     [check] = result.json["checks"]
-    assert (check["check"], check["ok"], message in check["verdict"]) == ("configuration", False, True)
+    assert (check["check"], check["ok"], message in check["message"]) == ("configuration", False, True)
 
 
 def test_temporal_client_certificate_without_key_exits_with_2(harness):
@@ -142,8 +142,8 @@ def test_doctor(harness):
     checks = {check["check"]: check for check in healthy.json["checks"]}
     assert healthy.code == 0, healthy
     assert checks[f"cluster {cluster.name}"]["ok"], healthy
-    assert "(not found on this host" in checks["configuration"]["verdict"]
-    assert "(memberflow 0." in checks["workers"]["verdict"]
+    assert "(not found on this host" in checks["configuration"]["message"]
+    assert "(memberflow 0." in checks["workers"]["message"]
     for member in cluster.members:
         member.stop()
     unreachable = harness.run("doctor")

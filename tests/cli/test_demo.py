@@ -235,7 +235,7 @@ def test_keep_leaves_demo_running_until_interrupted(demo):
     assert watched.json["outcome"] == "promoted"
     status = Command(env, "status", "demo", "--json").wait()
     assert status.code == 0, status
-    assert len(status.json["status"]["statuses"]) == 4
+    assert [member["state"] for member in status.json["status"]["members"]] == ["healthy"] * 4
     assert instance.count_processes("--data-dir", "memberflow.local.relay", "from worker import", "start-dev") == [
         4,
         1,

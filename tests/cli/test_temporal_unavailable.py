@@ -266,7 +266,7 @@ def test_cluster_task_queue_without_worker(dedicated):
         )
     assert doctor.code == 3, doctor
     check = next(check for check in doctor.json["checks"] if check["check"] == f"cluster {site}")
-    assert (check["ok"], "'far-away'" in check["verdict"]) == (False, True)
+    assert (check["ok"], "'far-away'" in check["message"]) == (False, True)
     dedicated.serve("far-away")
     result = join.wait(60)
     assert (result.code, result.json["outcome"]) == (0, "added"), result

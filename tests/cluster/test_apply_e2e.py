@@ -138,7 +138,7 @@ def test_watch_and_cancel_without_name_target_the_apply(harness, tmp_path):
     assert adds == removals
     assert list(cluster.roles().values()) == ["voter"] * 3
     rows = eventually(lambda: last_two_finished(harness, cluster), "the audit trail to be complete")
-    assert sorted((row["operation"], row["outcome"], row["by"]) for row in rows) == [
+    assert sorted((row["operation"], row["outcome"], row["requested_by"]) for row in rows) == [
         ("apply", "cancelled", "dora"),
         ("join", "cancelled", "dora"),
     ]
@@ -281,8 +281,8 @@ def test_changes_lists_audit_trail(harness):
         ("remove", "gone", "already-removed"),
         ("join", join.new.name, "promoted"),
     ]
-    assert [row["by"] for row in entries[2:]] == ["bob", "alice"]
-    assert "@" in entries[0]["by"]
+    assert [row["requested_by"] for row in entries[2:]] == ["bob", "alice"]
+    assert "@" in entries[0]["requested_by"]
     assert "min_voters is 5" in entries[1]["reason"]
     for row, result in ((entries[3], join.wait()), (entries[2], missing)):
         assert (row["workflow_id"], row["run_id"]) == (result.json["workflow_id"], result.json["run_id"])
@@ -305,7 +305,7 @@ def test_changes_shows_requester_for_other_clients(harness):
     args = ("--workflow-id", workflow_id, "--type", "RemoveMember", "--task-queue", TASK_QUEUE)
     harness.temporal("workflow", "execute", *args, "--input", json.dumps(request))
     row = eventually(lambda: list_changes(harness, cluster, "--limit", "1"), "the change to be visible")[0]
-    assert (row["workflow_id"], row["by"]) == (workflow_id, "carol")
+    assert (row["workflow_id"], row["requested_by"]) == (workflow_id, "carol")
 
 
 def last_four_changes(harness: Harness, cluster: Cluster) -> list[dict[str, Any]]:
