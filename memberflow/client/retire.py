@@ -21,7 +21,7 @@ from memberflow.client.inspect import fetch_change_plan, probe
 from memberflow.client.outcomes import exit_code
 from memberflow.client.runs import Handle, find_run
 from memberflow.client.start import start
-from memberflow.membership.model.verdicts import Check, StepContext, Wait, first_refusal
+from memberflow.membership.model.verdicts import Check, Wait, first_refusal
 from memberflow.membership.reasons.codes import Code
 from memberflow.membership.reasons.commands import format_command
 from memberflow.membership.reasons.errors import UnknownCluster
@@ -29,8 +29,6 @@ from memberflow.membership.reasons.failures import Failure
 from memberflow.membership.reasons.reason import Reason
 from memberflow.membership.rules.cluster import check_identity
 from memberflow.membership.rules.old_member import find_retired_members, refuse_ambiguous_member
-from memberflow.membership.rules.refusals import refuse_without_good_majority
-from memberflow.membership.rules.remove import refuse_to_lose_good_data
 from memberflow.payloads.ids import change_id, describe_change, lock_id
 from memberflow.payloads.requests import RemoveRequest
 from memberflow.settings import Settings
@@ -95,24 +93,17 @@ class Retirement:
         # By ID, so that it does not matter whether a member with this name has been removed before.
         request = self._request.model_copy(update={"member": members[0].id if members else _NO_MEMBER})
         # Even without a member: only the preflight compares the cluster's ID with that of past changes.
-        plan = await fetch_change_plan(client, settings, request)
+        plan = await fetch_change_plan(client, settings, request, self._revision_conflicts)
         self._require_passed(check_identity(plan.status, probed.status.cluster_id))
         if members and not any(check.verdict.code == Failure.WRONG_CLUSTER for check in plan.checks):
             self._cluster_id = probed.status.cluster_id
-        status = plan.status.with_conflicts(self._revision_conflicts)
-        self._revision_conflicts = status.health.revision_conflicts if status.health else self._revision_conflicts
+        if plan.status.health:
+            self._revision_conflicts = plan.status.health.revision_conflicts
         self._require_passed(plan.checks)
         if members:
-            # The dry run, like the removal itself, lacks the conflicts that earlier attempts have proven.
-            voter = next((m for m in status.voters if m.id == request.member), None)
-            context = StepContext(cluster, status.cluster_id, name, member_id=request.member)
-            if voter and (refusal := refuse_to_lose_good_data(status, context)):
-                raise self._held_back(refusal)
             self._removal, _ = await start(client, settings, request)
             return False
-        if refusal := refuse_without_good_majority(status, cluster):
-            raise self._held_back(refusal)  # the machine's disk may have the last good copy of the data
-        return not find_retired_members(status, name)  # it may have joined since the probe
+        return not find_retired_members(plan.status, name)  # it may have joined since the probe
 
     def _require_passed(self, checks: Sequence[Check]) -> None:
         """Only a wait for the lock is left to the removal, which has to queue for it or might never get it."""

@@ -245,6 +245,9 @@ class PlanRequest(StrictModel):
 
     operation: Operation = Field(description="join, remove or replace")
     request: dict[str, Any] = Field(description="the request for that operation")
+    revision_conflicts: tuple[tuple[str, str], ...] = Field(
+        (), description="revision conflicts that earlier dry runs have proven, and that writes may since have hidden"
+    )
 
     @model_validator(mode="after")
     def _validate_request(self) -> Self:

@@ -20,6 +20,7 @@ JOIN = RequestedChange("join", (NEW_URL,), "etcd-9")
 REMOVE = RequestedChange("remove", old="etcd-3")
 REPLACE = replace(JOIN, operation="replace", old="etcd-3")
 JOINED = cluster(3, voter(9))
+TIED = cluster(2, revisions={"1": 7, "2": 9}, revision_conflicts=(("1", "2"),))
 WITHOUT_PAGES = cluster(down=("3",), progress={}, statuses={i: member_status(i, version="3.5.26") for i in "12"})
 
 # The code that the preflight must report, and the status, the request and the other facts that lead to it.
@@ -42,6 +43,7 @@ SITUATIONS = [
     (Failure.MEMBER_STATE_UNKNOWN, WITHOUT_PAGES, REPLACE, {}),
     (Failure.ORDER_IMPOSSIBLE, cluster(5), replace(REPLACE, name="etcd-3", order="add-first"), {}),
     (Failure.LAST_VOTER, cluster(1), replace(REMOVE, old="etcd-1"), {}),
+    (Failure.DATA_DIVERGED, TIED, replace(REMOVE, retiring=True, ignore_missing=True), {}),
     (Failure.NEW_MEMBER_UNREACHABLE, cluster(has_plaintext_auth=True), JOIN, {"endpoints": voter(1).client_urls}),
     (Failure.CLIENTS_NOT_UPDATED, cluster(1), replace(REPLACE, old="etcd-1"), {}),
 ]

@@ -113,8 +113,8 @@ def attempt(monkeypatch, request):
         def observe():
             return remaining.pop(0) if len(remaining) > 1 else remaining[0]
 
-        def plan(_client, _settings, request):
-            status = observe()
+        def plan(_client, _settings, request, conflicts):
+            status = observe().with_conflicts(conflicts)
             checks = preflight_checks(status, request.requested_change, Policy(), **facts)
             return SimpleNamespace(checks=checks, status=status)
 

@@ -61,6 +61,7 @@ PREDICTION: tuple[Checker, ...] = (
     only_if(adds_member, prediction.join_leaves_no_dead_voter),
     only_if(replaces_member, prediction.old_member_state_is_known, prediction.order_is_possible),
     only_if(removes_member, prediction.removal_would_succeed),
+    prediction.retired_machine_is_not_needed,
     prediction.failure_tolerance_after_each_step,
     only_if(adds_member, prediction.listed_peer_urls_are_allowed, prediction.new_member_will_be_reachable),
 )
