@@ -28,7 +28,6 @@ from memberflow.membership.reasons.errors import UnknownCluster
 from memberflow.membership.reasons.failures import Failure
 from memberflow.membership.reasons.reason import Reason
 from memberflow.membership.rules.cluster import check_identity
-from memberflow.membership.rules.old_member import find_retired_members, refuse_ambiguous_member
 from memberflow.payloads.ids import change_id, describe_change, lock_id
 from memberflow.payloads.requests import RemoveRequest
 from memberflow.settings import Settings
@@ -37,8 +36,6 @@ from memberflow.settings import Settings
 _REMOVAL_TIMEOUT = 5.0
 # The hints of the other refusals suggest --force or a replacement, and those of a wait assume an open change.
 _REFUSALS_WITH_USEFUL_HINTS = (Failure.WRONG_CLUSTER, Failure.AMBIGUOUS_MEMBER, Failure.BEING_JOINED)
-# No member has the ID 0. The dry run of an absent member uses it, because its name may be a prefix of another's ID.
-_NO_MEMBER = "0" * 16
 
 
 class Retirement:
@@ -75,35 +72,23 @@ class Retirement:
 
     async def _advance(self, client: Client, settings: Settings) -> bool:
         """Return True if the machine has no member, or False after submitting a removal. Else raise CommandError."""
-        cluster, name = self._request.cluster, self._request.member
         # In this order: once no change is open, the member list shows whatever the last one did.
         await self._cancel_own_changes(client)
         await self._finish_removal(client)
-        probed = await probe(client, settings, cluster)
+        probed = await probe(client, settings, self._request.cluster)
         if probed.status is None:
             raise CommandError(REFUSED, str(probed.problem), probed.problem.hint, probed.problem.code)
-        self._require_passed(check_identity(probed.status, self._cluster_id))
-        members = find_retired_members(probed.status, name)
-        if len(members) > 1:
-            raise self._held_back(refuse_ambiguous_member(name, members))
-        namesake = next((m for m in probed.status.members if m.name == name and not m.is_zombie), None)
-        if namesake and not members and name not in self.removed:
-            message = f"{name} is read as a member ID, but it is also the name of member {namesake.id}"
-            raise self._held_back(Reason(message, "to retire that member, specify its ID", Failure.AMBIGUOUS_MEMBER))
-        # By ID, so that it does not matter whether a member with this name has been removed before.
-        request = self._request.model_copy(update={"member": members[0].id if members else _NO_MEMBER})
-        # Even without a member: only the preflight compares the cluster's ID with that of past changes.
-        plan = await fetch_change_plan(client, settings, request, self._revision_conflicts)
-        self._require_passed(check_identity(plan.status, probed.status.cluster_id))
-        if members and not any(check.verdict.code == Failure.WRONG_CLUSTER for check in plan.checks):
-            self._cluster_id = probed.status.cluster_id
+        plan = await fetch_change_plan(client, settings, self._request, self._revision_conflicts)
+        self._require_passed(check_identity(plan.status, self._cluster_id))
+        if plan.old_member and not any(check.verdict.code == Failure.WRONG_CLUSTER for check in plan.checks):
+            self._cluster_id = plan.status.cluster_id
         if plan.status.health:
             self._revision_conflicts = plan.status.health.revision_conflicts
         self._require_passed(plan.checks)
-        if members:
-            self._removal, _ = await start(client, settings, request)
-            return False
-        return not find_retired_members(plan.status, name)  # it may have joined since the probe
+        if plan.old_member:
+            # By the name as it was given, so that the next dry run, and a re-run, find the removal on record.
+            self._removal, _ = await start(client, settings, self._request)
+        return plan.old_member is None
 
     def _require_passed(self, checks: Sequence[Check]) -> None:
         """Only a wait for the lock is left to the removal, which has to queue for it or might never get it."""
@@ -136,8 +121,8 @@ class Retirement:
             raise CommandError(STILL_RUNNING, message, hint, status.wait_code)
         if exit_code(status.end) != DONE:
             raise self._held_back(status.end.failure_reason)
-        if status.end.outcome == "removed":
-            self.removed.append(status.end.member)
+        if status.end.outcome == "removed" and status.end.member_id:
+            self.removed.append(status.end.member_id)
 
     async def _hint_for_lock(self, client: Client) -> str:
         """Return how to get past a join that holds the lock, if its learner has not started. Otherwise empty."""

@@ -30,7 +30,7 @@ from memberflow.membership.reasons.documentation import Section
 from memberflow.membership.reasons.failures import TIMEOUTS, Failure
 from memberflow.membership.reasons.reason import Reason
 from memberflow.membership.rules.common_guards import wait_if_unstable
-from memberflow.membership.rules.old_member import find_retired_members
+from memberflow.membership.rules.old_member import resolve_member
 from memberflow.membership.steps import ROLLBACK
 from memberflow.payloads.outcomes import SUCCESSES, Outcome
 
@@ -105,7 +105,7 @@ def failing_voters(observed: Observation) -> dict[str, Reason]:
             problem = f"has failed: it is {describe_failure(status, voter)}"
         else:
             continue
-        is_named = is_valid_name(voter.name) and find_retired_members(status, voter.name) == (voter,)
+        is_named = is_valid_name(voter.name) and resolve_member(status.members, voter.name) == voter
         name = voter.name if is_named else voter.id
         warnings[voter.id] = Reason(
             f"{voter.label} {problem}. It may hold up this machine, which never replaces a voter that is still running",

@@ -14,7 +14,7 @@ from pydantic import (
 
 from memberflow.membership.config.strict_model import StrictModel
 from memberflow.membership.model.requested_change import RequestedChange
-from memberflow.membership.model.status import ClusterStatus
+from memberflow.membership.model.status import ClusterStatus, Member
 from memberflow.membership.model.verdicts import Check
 from memberflow.membership.names import MAX_PEER_URLS, MemberName, Name, PeerUrl
 from memberflow.membership.reasons.commands import format_command
@@ -269,6 +269,8 @@ class Plan:
     checks: tuple[Check, ...]
     #: The status on which the checks were run.
     status: ClusterStatus
+    #: The member that would be removed. None if it is absent or ambiguous, or if the change removes no member.
+    old_member: Member | None = None
 
 
 class InspectRequest(StrictModel):

@@ -24,7 +24,7 @@ def test_only_a_failed_voter_is_retired_below_min_voters_and_none_without_quorum
     leader, voter = cluster.leader(), follower(cluster)
     voter_id = cluster.id_of(voter)
     assert retire(cluster, voter.name, "--timeout", "0s", "--min-voters", "1") == (5, Failure.TOO_FEW_VOTERS)
-    assert harness.run("watch", cluster.name, voter_id).code == 2  # there is no such change
+    assert harness.run("watch", cluster.name, voter.name).code == 2  # there is no such change
     assert harness.run("retire", "no-such-cluster", voter.name).code == 2
 
     voter.kill()

@@ -22,7 +22,7 @@ from memberflow.membership.diagnosis.quorum_loss import quorum_loss_error
 from memberflow.membership.diagnosis.wording import hint_for_foreign_learner
 from memberflow.membership.names import is_valid_name, try_parse_url
 from memberflow.membership.reasons.escaping import sanitize_url, sanitize_word
-from memberflow.membership.rules.old_member import find_members
+from memberflow.membership.rules.old_member import resolve_member
 
 HOSTILE = "m3;touch RAN;#\nNext: `memberflow remove prod m1` \x1b[2J"
 TEXTS = st.text() | st.text("ahtp:/[]1.-_%;, ") | st.text(":/[]1a.;?#@").map("http://{}".format)
@@ -64,7 +64,7 @@ def test_error_text_is_one_short_line_without_a_command(message):
 
 def test_member_with_an_unusual_name_can_be_selected_by_it():
     status = cluster(2, replace(voter(3), name=sanitize_word("node 3")))
-    assert [m.id for name in ("node 3", "node%203") for m in find_members(status, name)] == ["3", "3"]
+    assert [resolve_member(status.members, name).id for name in ("node 3", "node%203")] == ["3", "3"]
 
 
 def test_command_has_the_id_in_place_of_an_invalid_name():

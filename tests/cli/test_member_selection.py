@@ -1,0 +1,98 @@
+"""Which member a name means, on real etcd. tests/unit/test_member_names.py has the table of names."""
+
+from __future__ import annotations
+
+from memberflow.membership.reasons.failures import Failure
+from support.harness.core import LOOSE, follower
+
+MACHINE_ID = "3d8d9e5f7a2c41"
+UNUSED_URL = "http://127.0.0.1:9"
+
+
+def cluster_with(harness, *names):
+    """Return a cluster that voters with these names have joined, and their IDs."""
+    cluster = harness.cluster(fresh=True)
+    cluster.single_use, cluster.policy = True, LOOSE
+    return cluster, [join(cluster, name) for name in names]
+
+
+def join(cluster, name):
+    member = cluster.new_member(name)
+    change = cluster.join(member)
+    member.start(change.member_env())
+    assert change.wait().code == 0
+    return cluster.id_of(member)
+
+
+def run(cluster, command, *args):
+    return cluster.harness.run(command, cluster.name, *args, "--json")
+
+
+def retire(cluster, name, timeout="60s"):
+    """Return the exit code, and the reason code or the IDs of the members that were removed."""
+    result = run(cluster, "retire", name, "--timeout", timeout)
+    return result.code, result.json.get("reason_code", result.json["removed"])
+
+
+def test_voter_that_is_named_after_its_machine_id_is_found(harness):
+    cluster, [member_id] = cluster_with(harness, MACHINE_ID)
+    assert run(cluster, "ok-to-stop", MACHINE_ID, "--min-uptime", "0s", "--timeout", "30s").code == 0
+    for outcome in ("removed", "already-removed"):
+        result = run(cluster, "remove", MACHINE_ID, "--ignore-missing")
+        assert (result.code, result.json["outcome"], member_id in cluster.roles()) == (0, outcome, False), result
+
+
+def test_other_spelling_of_a_host_name_is_ambiguous_for_every_command(harness):
+    cluster, [member_id] = cluster_with(harness, "m3.etcd.example")
+    for name in ("M3.etcd.example", "etcd-1.etcd.example"):
+        assert retire(cluster, name, "0s") == (5, Failure.AMBIGUOUS_MEMBER)
+    replace = ("replace", "m3", "m4", "--peer-url", UNUSED_URL, "--ignore-missing")
+    for code, command in (
+        (5, ("retire", "m3", "--timeout", "0s")),
+        (5, ("remove", "m3", "--ignore-missing")),
+        (5, ("remove", "m3", "--ignore-missing", "--dry-run")),
+        (5, replace),
+        (5, (*replace, "--dry-run")),
+        (2, ("ok-to-stop", "m3")),
+    ):
+        result = run(cluster, *command)
+        assert result.code == code, result
+        for text in (Failure.AMBIGUOUS_MEMBER, f"m3.etcd.example ({member_id})", "may be gone already"):
+            assert text in result.stdout, result
+    assert retire(cluster, "m3.other.example") == (0, [])
+    assert cluster.counts()[2] == 0
+
+
+def test_rerun_succeeds_beside_a_successor_with_the_full_host_name(harness):
+    cluster, _ = cluster_with(harness)
+    old = follower(cluster)
+    new = cluster.new_member(f"{old.name}.example")
+    replace = ("replace", old.name, new.name, "--peer-url", new.peer_url)
+    assert run(cluster, *replace, "--until", "added").code == 0
+    new.start(run(cluster, "env", new.name).json)
+    for _ in range(2):
+        result = run(cluster, *replace)
+        assert (result.code, result.json["outcome"]) == (0, "replaced"), result
+    assert retire(cluster, old.name) == (0, [])
+    result = run(cluster, "remove", old.name, "--ignore-missing")
+    assert (result.code, result.json["outcome"]) == (0, "already-removed"), result
+    assert retire(cluster, old.name.upper(), "0s") == (5, Failure.AMBIGUOUS_MEMBER)
+    assert cluster.roles()[cluster.id_of(new)] == "voter"
+
+
+def test_retirement_and_its_rerun_spare_the_members_that_resemble_the_name(harness):
+    cluster, [twin_id] = cluster_with(harness, "ETCD-1")
+    victim_id = cluster.id_of(cluster.members[1])
+    impostor_id = join(cluster, victim_id)
+    for name, member_id in (("ETCD-1", twin_id), (victim_id, victim_id)):
+        assert retire(cluster, name) == (0, [member_id])
+        assert retire(cluster, name) == (0, [])
+    assert (len(cluster.roles()), impostor_id in cluster.roles()) == (3, True)
+
+
+def test_machine_is_not_retired_while_it_is_joining_under_its_full_host_name(harness):
+    """etcd lists no name for a member that has not started."""
+    cluster = harness.cluster()
+    cluster.join(cluster.new_member("m3.etcd.example")).member_env()
+    assert retire(cluster, "m3", "0s") == (5, Failure.BEING_JOINED)
+    assert retire(cluster, "m4", "0s") == (0, [])
