@@ -7,7 +7,7 @@ STUBS := memberflow/etcd/stubs/kv.proto memberflow/etcd/stubs/rpc.proto
 # If this were set, every process that the tests start would recompile all modules.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: demo test install test-all test-python test-replay test-again test-deploy model-check mutants check format stubs histories screenshots reference bench chaos frozen versions scale dist sbom verify-pins clean
+.PHONY: demo test install test-all test-python test-workflows test-replay test-again test-deploy model-check mutants check format stubs histories screenshots reference bench chaos frozen versions scale dist sbom verify-pins clean
 
 demo: $(UV)
 	@$(RUN) memberflow demo $(if $(KEEP),--keep)
@@ -53,6 +53,11 @@ test-python: $(UV)
 	@$(FETCH)
 	$(PYTEST) tests/unit $(TLS) tests/cluster/test_secure_cluster.py
 
+# Run every step under every fault, and the tests of the workflows, which include the replay.
+test-workflows: $(UV)
+	@$(FETCH)
+	$(PYTEST) tests/sweep tests/temporal
+
 # Replay the recorded workflow histories, which shows that running changes survive an upgrade to this code.
 test-replay: $(UV)
 	$(RUN) pytest tests/temporal/test_workflows.py tests/temporal/test_payload_compatibility.py -k replays
@@ -97,8 +102,8 @@ histories: $(UV)
 screenshots: $(UV)
 	PYTHONPATH=tests $(RUN) --with playwright==1.55 python tests/tools/record_screenshot.py
 
-# Regenerate docs/schema and the tables in docs/ from the CLI, the models, the rules and the list of known etcd bugs.
-# They quote the help of --force, so that comes first.
+# Regenerate docs/schema, docs/public-interface.txt and the tables in docs/ from the CLI, the models, the rules and the
+# list of known etcd bugs. They quote the help of --force, so that comes first.
 reference: $(UV)
 	PYTHONPATH=tests $(RUN) python tests/tools/write_reference.py --force-help
 	PYTHONPATH=tests $(RUN) python tests/tools/write_reference.py

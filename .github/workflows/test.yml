@@ -13,7 +13,7 @@ concurrency:
 jobs:
   test:
     runs-on: ubuntu-24.04
-    timeout-minutes: 30
+    timeout-minutes: 45
     strategy:
       fail-fast: false
       matrix:
@@ -33,4 +33,4 @@ jobs:
           sudo sysctl kernel.yama.ptrace_scope=0
       - run: make check
       - run: make test
-      - run: make test-replay
+      - run: make test-workflows
