@@ -1,0 +1,103 @@
+"""A status check does not wait for an endpoint whose machine is gone, unless it may be the only way to a member."""
+
+from __future__ import annotations
+
+import time
+from contextlib import ExitStack, closing
+from threading import Event
+
+import pytest
+from stub_members import StubMember
+
+from memberflow.etcd import status_check
+from memberflow.etcd.client import EtcdClient
+from memberflow.etcd.stubs import rpc_pb2
+from memberflow.membership.etcd import ConnectionConfig
+from memberflow.membership.reasons.errors import WrongCluster
+
+CLUSTER_ID = 0xC0FFEE
+# Longer than the grace period of a first check, and shorter than a request's timeout.
+SLOW = 1.0
+
+
+@pytest.fixture
+def servers():
+    with ExitStack() as stack:
+        yield lambda server: stack.enter_context(closing(server))
+
+
+def member(member_id: int, *member_ids: int, delay: float = 0.0, cluster_id: int = CLUSTER_ID) -> StubMember:
+    """Return a voter that lists itself and `member_ids`. None of them advertises a client URL."""
+    header = rpc_pb2.ResponseHeader(cluster_id=cluster_id, member_id=member_id)
+    members = [rpc_pb2.Member(ID=i, name=f"etcd-{i:x}") for i in (member_id, *member_ids)]
+
+    def respond(method: str, _: str):
+        if method != "Status":
+            return rpc_pb2.MemberListResponse(header=header, members=members)
+        time.sleep(delay)
+        return rpc_pb2.StatusResponse(header=header, version="3.6.0", leader=0xA, raftTerm=2)
+
+    return StubMember(respond)
+
+
+@pytest.mark.parametrize("known_from", ["the clusters file", "a change", "an earlier check"])
+def test_check_does_not_wait_for_silent_endpoint_once_cluster_id_is_known(servers, monkeypatch, known_from):
+    is_silent, release = Event(), Event()
+
+    def hang_if_silent(*_: str) -> str:
+        if is_silent.is_set():
+            release.wait(30)
+        return "not here"
+
+    voter, gone = servers(member(0xA)), servers(StubMember(hang_if_silent))
+    monkeypatch.setattr(status_check, "REQUEST_TIMEOUT", 30)
+    monkeypatch.setattr(status_check, "STATUS_CHECK_DEADLINE", 60)
+    configured_id = "c0ffee" if known_from == "the clusters file" else ""
+    etcd = EtcdClient(ConnectionConfig((gone.url, voter.url), cluster_id=configured_id))
+    if known_from == "a change":
+        etcd = etcd.pinned_to("c0ffee")
+    elif known_from == "an earlier check":
+        etcd.check_status()
+    is_silent.set()
+    started = time.monotonic()
+    status = etcd.check_status()
+    elapsed = time.monotonic() - started
+    release.set()
+    assert (list(status.statuses), elapsed < 15) == (["a"], True)
+
+
+def test_slow_endpoint_is_waited_for_if_it_is_the_only_way_to_a_member(servers):
+    near, far = servers(member(0xA, 0xB)), servers(member(0xB, 0xA, delay=SLOW))
+    status = EtcdClient(ConnectionConfig((near.url, far.url), cluster_id="c0ffee")).check_status()
+    assert (list(status.statuses), status.readers) == (["a", "b"], ("a", "b"))
+
+
+def test_slow_second_endpoint_of_a_member_is_found_by_a_check_of_all_endpoints(servers):
+    """Otherwise, `status` would call it outdated."""
+    near, far = servers(member(0xA)), servers(member(0xA, delay=SLOW))
+    etcd = EtcdClient(ConnectionConfig((near.url, far.url), cluster_id="c0ffee"))
+    assert set(etcd.check_status(all_endpoints=True).statuses["a"].urls) == {near.url, far.url}
+
+
+def test_slow_endpoint_of_another_cluster_is_waited_for_while_cluster_id_is_unknown(servers):
+    near, far = servers(member(0xA)), servers(member(0xB, delay=SLOW, cluster_id=0xBAD))
+    with pytest.raises(WrongCluster):
+        EtcdClient(ConnectionConfig((near.url, far.url))).check_status()
+
+
+def test_endpoint_of_another_cluster_is_waited_for_once_it_has_been_seen(servers):
+    """If a name has been repointed, every check has to see that, and not only those that happen to be slow."""
+    old, repointed = servers(member(0xA)), servers(member(0xB, delay=SLOW, cluster_id=0xBAD))
+    etcd = EtcdClient(ConnectionConfig((old.url, repointed.url)), "c0ffee")
+    etcd.check_status(all_endpoints=True)
+    started = time.monotonic()
+    etcd.check_status()
+    assert time.monotonic() - started >= SLOW
+
+
+def test_quickest_endpoint_does_not_hide_another_cluster_with_the_same_id(servers, monkeypatch):
+    monkeypatch.setattr(status_check, "OPTIONAL_URL_GRACE_PERIOD", 10 * SLOW)
+    forced = servers(member(0xD))
+    real = [servers(member(i, *{0xA, 0xB} - {i}, delay=SLOW)) for i in (0xA, 0xB)]
+    etcd = EtcdClient(ConnectionConfig((forced.url, *(m.url for m in real)), cluster_id="c0ffee"))
+    assert etcd.check_status().list_conflicts
