@@ -206,6 +206,7 @@ class Simulation:
             self._index, self._written_at = self._index + 1, min(self._written_at, self.scheduler.time)
             is_committed = self._is_majority(self.leader, self._acknowledges) and condition in SERVING
             return rpc_pb2.AlarmResponse(header=header) if is_committed else Kind.DeadlineExceeded
+        header.raft_term = self._term
         has_applied = condition not in BLOCKED and self._answers_heartbeats(member)
         return self._member_list(header) if has_applied else Kind.DeadlineExceeded
 
