@@ -23,8 +23,8 @@ def agree_on_leader(statuses: Iterable[MemberStatus]) -> tuple[str, int]:
     Return the leader reported by the voters at the highest term, and that term.
 
     The leader ID is empty if those voters report no leader or are tied, or if at least as many voters report a
-    different leader at an earlier term. Among correct members this resolves within one election, and a faulty member
-    cannot impose its claim.
+    different leader at an earlier term. Healthy members agree again once the election is over. A single faulty member
+    cannot get its choice of leader accepted merely by reporting a higher term.
     """
     reports = list(statuses)
     term = max((s.term for s in reports), default=0)
@@ -42,8 +42,8 @@ def find_refuted_terms(statuses: Mapping[str, MemberStatus], voters: int) -> dic
     """
     Return an error, by URL, for each voter that reports a term which the other voters refute.
 
-    A leader's term requires the votes of a quorum, so it is impossible while too many voters are at earlier terms.
-    `voters` is the total number of voters.
+    A leader is elected by a quorum, and each of those voters moves to the new term. So no leader can exist at a term if
+    fewer than a quorum of the voters may have reached it. `voters` is the total number of voters.
     """
     errors: dict[str, RaftTermConflict] = {}
     for status in statuses.values():
@@ -163,10 +163,11 @@ def _describe_wrong_cluster(url: str, cluster_id: int) -> str:
 
 def owners_of(url: str, members: Collection[Member], endpoints: Collection[str]) -> set[str]:
     """
-    Return the IDs of the members for which a response from `url` may speak: those that advertise it.
+    Return the IDs of the members to which a response from `url` may be attributed.
 
-    A URL that nobody advertises may be any member's if it is one of the operator's `endpoints`, such as a DNS name.
-    Otherwise it is nobody's, because it came from a caller or from a member that has stopped advertising it.
+    These are the members that advertise the URL. If none does, but the operator has listed it in `endpoints`, it may be
+    an alias of any member, such as a DNS name, so all IDs are returned. For any other URL the result is empty: it was
+    supplied by a caller, or its member has stopped advertising it, so its responses are not trusted.
     """
     return {m.id for m in members if url in m.client_urls} or {m.id for m in members if url in endpoints}
 
@@ -177,9 +178,9 @@ def match_statuses_to_members(
     """
     Match Status responses to members. Return the statuses, and the reason why each other member has none, by ID.
 
-    A response is accepted only from one of the `owners_of` its URL. A member's own URLs come first in its `urls`, and
-    those that several members advertise come last. Any but its own may be a load balancer's, so the next request to it
-    may reach another member.
+    A response is accepted only if the member that it names is one of the `owners_of` its URL. In each status, `urls`
+    starts with the URLs that only this member advertises, and ends with those that several members advertise. Later
+    requests use the first URL, because the others may belong to a load balancer and reach another member next time.
     """
     by_responder: dict[str, MemberStatus] = {}
     advertised_urls = {url for m in members for url in m.client_urls}

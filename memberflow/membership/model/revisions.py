@@ -1,5 +1,5 @@
 """
-Divergence: which members are at different revisions after applying the same log, and which of them are the odd ones.
+Divergence: which members are at different revisions after applying the same log, and which of them are in the minority.
 
 Members with the same data reach the same revision at the same raft index. Revisions are compared, not content.
 """
@@ -31,7 +31,8 @@ def find_diverged(compared: Collection[str], conflicts: Collection[tuple[str, st
     """
     Return those of the `compared` voters that disagree with a group of at least `majority` voters.
 
-    If some voters disagree and there is no such group, or the conflicts do not single one out, return all of them.
+    If some voters disagree and there is no such group, or the conflicts leave open which voters form it, return all of
+    them.
     """
     pairs = [{*pair} for pair in conflicts if {*pair} <= {*compared}]
     if not pairs:

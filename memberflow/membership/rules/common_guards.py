@@ -46,7 +46,11 @@ def wait_if_unstable(status: ClusterStatus, _: object = None) -> Wait | None:
 
 
 def wait_for_leaders_member_list(status: ClusterStatus, _: object) -> Wait | None:
-    """Wait until the leader serves a linearizable member list, on which every request to it must rest."""
+    """
+    Wait until the leader itself serves a linearizable member list.
+
+    The request is sent to the leader, so it must be justified by the leader's own list, not by another server's.
+    """
     if status.leader in status.readers:
         return None
     message = (
@@ -57,7 +61,11 @@ def wait_for_leaders_member_list(status: ClusterStatus, _: object) -> Wait | Non
 
 
 def _describe_blocked_leader(status: ClusterStatus) -> str:
-    """Name the cause and the way out. `etcdctl move-leader` is none, because it needs the leader's Status."""
+    """
+    Describe why the leader's database is blocked, and how the operator can get another leader elected.
+
+    This suggests curl, because `etcdctl move-leader` first calls Status on the leader, which would block too.
+    """
     leader = status.member(status.leader)
     way_out = "stop etcd on it"
     url = next(filter(try_parse_url, status.endpoints_of(status.leader)), None)
@@ -84,13 +92,14 @@ def wait_for_applying_quorum(status: ClusterStatus, context: StepContext) -> Wai
             return wait
         can_be_forced = context.old_member_id is not None  # a join has no --force
         return replace(wait, message=f"{wait.message}; {remedy}{hint_for_forcing(status) if can_be_forced else ''}")
-    # Only the health check shows whether the voters that seem to make up for it really do.
+    # The remaining voters appear to be a quorum. If any voter may block, that quorum has to work without it, so run the
+    # health check to confirm that the remaining voters do apply entries.
     may_block = status.blocked or status.acknowledged or status.voters_in(State.UNKNOWN)
     return gather_health(status, context) if may_block else None
 
 
 def wait_for_voters(status: ClusterStatus, consequence: str) -> Wait:
-    """Return a wait that names the voters that do not count, and the missing connections between the others."""
+    """Return a wait that names the unhealthy voters, and the missing connections between the others."""
     causes = "; ".join(filter(None, (describe_unhealthy_voters(status), *describe_disconnected_peers(status))))
     if status.live_voters == status.voters:
         code = Code.PEERS_DISCONNECTED
@@ -101,7 +110,9 @@ def wait_for_voters(status: ClusterStatus, consequence: str) -> Wait:
 
 def wait_if_leader_cannot_dial(status: ClusterStatus, required: int, request: str) -> Wait | None:
     """
-    Wait unless the leader has dialed `required` voters, itself included. `request` completes "etcd will not".
+    Wait unless the leader has dialed `required` voters, itself included.
+
+    `request` is a verb phrase for the message, such as "remove a voter".
 
     etcd's strict reconfiguration check counts only the leader's own connections, although raft works over those that
     the followers have dialed (`mayAddMember` and `mayRemoveMember` in server/etcdserver/server.go).
