@@ -13,7 +13,6 @@ class Section(Enum):
     """A section that a hint refers to: the title of its page, and its heading. A test checks that both exist."""
 
     BEFORE_REPLACING_ALL = ("Updating etcd clients", "Before you replace every member")
-    AFTER_REPLACING_ONE = ("Updating etcd clients", "After you replace or remove one member")
     FROM_HTTP_TO_HTTPS = ("Maintenance", "From http to https")
     DATA_DIVERGED = (RUNBOOK, Failure.DATA_DIVERGED.value)
     DATABASE_FULL = (RUNBOOK, "The database is full (NOSPACE)")
