@@ -356,9 +356,8 @@ def _wait_if_ambiguous(observed: Observation) -> Wait | None:
     is_known_learner = any(m.is_learner and not foreign_learners([m], observed.policy) for m in members)
     if not change and (is_known_learner or name in observed.policy.known_learners):
         message = f"{name} is a permanent learner (known_learners), and a join would promote it"
-        return Wait(
-            message, "add it with `etcdctl member add --learner`, and start etcd directly", code=Code.IDENTITY_UNCLEAR
-        )
+        hint = "add it with `etcdctl member add NAME --learner --peer-urls=URL`, and start etcd directly"
+        return Wait(message, hint, code=Code.IDENTITY_UNCLEAR)
     return None
 
 

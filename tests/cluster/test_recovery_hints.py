@@ -10,7 +10,7 @@ from memberflow.membership.reasons.codes import Code
 from support.checks.member_states import states, status_json, warning
 from support.faults.disks import diverge, make_leader
 from support.harness.core import eventually
-from support.harness.etcd_tools import tool
+from support.harness.etcd_tools import etcdctl_shell
 
 
 def test_survivor_that_still_forces_a_new_cluster_is_reported(harness):
@@ -38,13 +38,14 @@ def test_hints_repair_a_corrupt_alarm_that_blames_the_majority(harness, tmp_path
     assert cluster.remove(odd.name).wait().json["hint"] == hint.replace("--force", "--force --json")
     assert cluster.replace(odd.name, new).wait().json["hint"] == hint
 
-    snapshot, remove, disarm, join = (shlex.split(command) for command in re.findall(r"`(.*?)`", hint))
-    assert snapshot[1] == f"--endpoints={odd.advertised}"
-    subprocess.run([tool("etcdctl"), *snapshot[1:]], cwd=tmp_path, check=True, timeout=60)
-    assert harness.run(*remove[1:], timeout=90).code == 0
+    snapshot, remove, disarm, join = re.findall(r"`(.*?)`", hint)
+    shell = etcdctl_shell(tmp_path, endpoints=",".join(member.client_url for member in (good, other, odd)))
+    assert f"={odd.advertised} " in snapshot
+    subprocess.run(["sh", "-c", snapshot], env=shell, cwd=tmp_path, check=True, timeout=60)
+    assert harness.run(*shlex.split(remove)[1:], timeout=90).code == 0
     assert "etcdctl alarm disarm" in warning(status_json(harness, cluster), Code.ALARM_ACTIVE)["hint"]
-    subprocess.run([tool("etcdctl"), f"--endpoints={good.client_url}", *disarm[1:]], check=True, timeout=60)
-    assert join[:3] == ["memberflow", "join", cluster.name]
+    subprocess.run(["sh", "-c", disarm], env=shell, check=True, timeout=60)
+    assert shlex.split(join)[:3] == ["memberflow", "join", cluster.name]
     running = cluster.join(new)
     running.start_member()
     assert running.wait().code == 0

@@ -18,8 +18,9 @@ import pytest
 from memberflow.local.etcd_cluster import LocalMember
 from memberflow.local.processes import ChildProcess
 from support.faults.join_faults import add_manually
+from support.harness.auth import PASSWORD, credentials, enable_auth
 from support.harness.core import Cluster, CommandResult, assert_exits_cleanly, eventually, follower
-from support.harness.etcd_tools import tool
+from support.harness.etcd_tools import etcdctl_shell
 
 PAGE = (Path(__file__).parents[2] / "docs" / "runbook.md").read_text()
 (SECTION,) = re.findall(r"^## Error messages from etcd and kubeadm\n(.*?)^## ", PAGE, re.MULTILINE | re.DOTALL)
@@ -68,9 +69,11 @@ class FakeSystemctl:
             case $1 in
             set-environment) echo "$2" >{environment};;
             unset-environment) : >{environment};;
-            restart)
+            stop)
               kill "$(cat {self._pid})"
-              while grep -qs '^State:.[RSD]' "/proc/$(cat {self._pid})/status"; do sleep 0.1; done
+              while grep -qs '^State:.[RSD]' "/proc/$(cat {self._pid})/status"; do sleep 0.1; done;;
+            restart)
+              "$0" stop
               env ETCD_NAME={member.name} $(cat {environment}) setsid {shlex.join(member.command)} >{log} 2>&1 &
               echo $! >{self._pid}
               until {health_check}; do sleep 0.1; done;;
@@ -178,35 +181,51 @@ def test_member_starts_with_output_of_env_command(harness, command):
     assert (result.code, result.json["outcome"]) == (0, "promoted"), result
 
 
-def test_cluster_recovers_from_last_surviving_voter(harness, tmp_path):
-    """After the runbook's procedure, the data is intact and a new member can join."""
+@pytest.mark.parametrize("has_password", [False, True])
+def test_cluster_recovers_from_last_surviving_voter(harness, tmp_path, has_password):
+    """After the runbook's procedure, there is a backup, the data is intact and a new member can join."""
     cluster = harness.cluster(fresh=True)
     cluster.single_use = True
     survivor, *others = cluster.members
-    with closing(cluster.client(survivor)) as client:
-        client.put("kept", "yes")
+    shell = etcdctl_shell(tmp_path, endpoints=",".join(member.client_url for member in cluster.members))
+
+    def run(script):
+        script = script.replace("https://10.0.0.11:2379", survivor.client_url)
+        script = script.replace("/var/lib/etcd", str(survivor.directory / "data"))
+        return subprocess.run(["sh", "-exc", script], env=shell, cwd=tmp_path, timeout=60, check=False).returncode
+
+    assert run("etcdctl put kept yes") == 0
+    new = cluster.new_member()
+    if has_password:
+        enable_auth(cluster)
+        cluster.access, cluster.extra_endpoints = credentials(tmp_path, "root", PASSWORD), [new.advertised]
+        shell["ETCDCTL_USER"] = f"root:{PASSWORD}"
+        harness.write_clusters_file()
     for member in others:
         member.kill()
     status = harness.run("status", cluster.name)
-    assert f"save the copy on {survivor.name} now" in status.stderr, status
+    if has_password:  # the worker cannot authenticate either
+        assert re.search(f"{survivor.advertised}: [^;]*(no leader|time|deadline)", status.stderr), status
+    else:
+        assert re.search(f"save the copy on {survivor.name} now .* copy its data directory", status.stderr), status
 
     procedure = PAGE.partition("\n### Recover from the last surviving voter\n")[2].partition("\n#")[0]
-    steps = "".join(re.findall(r"^ *```sh\n(.*?)^ *```", procedure, re.MULTILINE | re.DOTALL))
-    assert "https://10.0.0.11:2379" in steps
+    snapshot, copy, *restarts = re.findall(r"^ *```sh\n(.*?)^ *```", procedure, re.MULTILINE | re.DOTALL)
+    [metric] = re.findall(r"`(etcd_\w+)`", procedure)
+    assert run(f"curl --silent https://10.0.0.11:2379/metrics | grep '^{metric} [1-9]'") == 0
     cluster.cleanups.append(FakeSystemctl(survivor, tmp_path).kill)
-    (tmp_path / "etcdctl").symlink_to(tool("etcdctl"))
-    env = {**os.environ, "PATH": f"{tmp_path}:{os.environ['PATH']}"}
-    script = steps.replace("https://10.0.0.11:2379", survivor.client_url)
-    subprocess.run(["sh", "-exc", script], env=env, cwd=tmp_path, timeout=60, check=True)
-    assert (tmp_path / "etcd.db").stat().st_size > 0
+    assert (run(snapshot) != 0) == has_password
+    if has_password:
+        assert run(copy) == 0
+    assert b"kept" in (tmp_path / ("etcd-backup/member/snap/db" if has_password else "etcd.db")).read_bytes()
+    assert run("".join(restarts)) == 0
 
     assert harness.run("status", cluster.name).stdout.startswith(f"Cluster {cluster.name}: 1/1 voters healthy")
-    join = cluster.join(cluster.new_member())
+    join = cluster.join(new)
     join.start_member()
     result = join.wait()
-    assert (result.code, result.json["voters"]) == (0, sorted([survivor.name, join.new.name])), result
-    with closing(cluster.client(join.new)) as client:
-        assert client.get("kept")[0] == b"yes"
+    assert (result.code, result.json["voters"]) == (0, sorted([survivor.name, new.name])), result
+    assert run(f"ETCDCTL_ENDPOINTS={new.client_url} etcdctl get kept | grep -x yes") == 0
 
 
 def test_every_command_in_the_error_tables_is_tested():

@@ -79,4 +79,5 @@ def test_command_has_a_quoted_url_or_a_placeholder(url, word):
     assert f"--peer-url {word.format('')}`" in hint_for_foreign_learner("prod", cluster(3, stray), stray)
     member = replace(voter(1), peer_urls=("http://a:1",), client_urls=(url,))
     assert member_update_command(member).endswith(word.format("--peer-urls="))
-    assert f"`etcdctl {word.format('--endpoints=')} " in quorum_loss_error((member, voter(2)), {"2": "down"}).hint
+    hint = quorum_loss_error((member, voter(2)), {"2": "down"}).hint
+    assert f"`ETCDCTL_ENDPOINTS={word.format('')} etcdctl " in hint

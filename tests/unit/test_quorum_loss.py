@@ -15,7 +15,7 @@ MEMBER_ENV = (
     "ETCD_INITIAL_CLUSTER_STATE=existing ETCD_INITIAL_ADVERTISE_PEER_URLS=http://10.0.0.9:2380"
 )
 
-SNAPSHOT_HINT = "save the copy on etcd-1 now with `etcdctl --endpoints=http://10.0.0.1:2379 snapshot save etcd.db`"
+SNAPSHOT_HINT = "on etcd-1 now with `ETCDCTL_ENDPOINTS=http://10.0.0.1:2379 etcdctl snapshot save etcd.db`"
 
 
 @pytest.mark.parametrize(

@@ -39,8 +39,9 @@ def quorum_loss_error(members: tuple[Member, ...], unresponsive: Mapping[str, st
     recovery = "restore a snapshot"
     if survivor := next((m for m in voters if m.id not in unresponsive and m.client_urls), None):
         recovery = (
-            f"save the copy on {survivor.name} now with `{save_snapshot_command(survivor.client_urls, 'etcd.db')}`, "
-            f"then follow {Section.LAST_SURVIVOR}"
+            f"save the copy on {survivor.name} now with `{save_snapshot_command(survivor.client_urls, 'etcd.db')}`. "
+            "If that fails, as it does with a password, stop etcd there and copy its data directory. "
+            f"Then follow {Section.LAST_SURVIVOR}"
         )
     error.hint = (
         "check the machines of these voters, which may be running but unreachable from this worker. If they are down, "

@@ -33,7 +33,7 @@ def join_command(cluster: str, name: str = "NAME", peer_urls: Iterable[str] = ("
 def save_snapshot_command(client_urls: Iterable[str], file: str) -> str:
     """Return the command that saves a snapshot from the first valid one of a member's client URLs."""
     url = next(filter(try_parse_url, client_urls), "URL")
-    return format_etcdctl(f"--endpoints={url}", "snapshot", "save", file)
+    return format_etcdctl("snapshot", "save", file, endpoint=url)
 
 
 def _or_placeholder(url: str) -> str:

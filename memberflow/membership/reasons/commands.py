@@ -23,6 +23,12 @@ def format_command(*words: str, **options: str | bool | Iterable[str] | None) ->
     return shlex.join(line)
 
 
-def format_etcdctl(*words: str) -> str:
-    """Return an etcdctl command line in which every word is quoted for a POSIX shell."""
-    return shlex.join(["etcdctl", *words])
+def format_etcdctl(*words: str, endpoint: str = "") -> str:
+    """
+    Return an etcdctl command line in which every word is quoted for a POSIX shell.
+
+    `endpoint` overrides the shell's ETCDCTL_ENDPOINTS. It cannot be a flag, because etcdctl exits if a flag and its
+    variable are both set (etcd's pkg/flags/flag.go).
+    """
+    variable = f"ETCDCTL_ENDPOINTS={shlex.quote(endpoint)} " if endpoint else ""
+    return variable + shlex.join(["etcdctl", *words])

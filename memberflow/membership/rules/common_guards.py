@@ -55,7 +55,7 @@ def wait_for_leaders_member_list(status: ClusterStatus, _: object) -> Wait | Non
         return None
     message = (
         f"the leader {status.leader} does not serve its member list, and may be stalled. If it does not recover, "
-        "move leadership with `etcdctl move-leader`, or stop etcd on it"
+        "move leadership with `etcdctl move-leader ID`, or stop etcd on it"
     )
     return Wait(message, code=Code.LEADER_UNRESPONSIVE)
 

@@ -41,3 +41,10 @@ def build_once(name: str, version: str, module: Path) -> Path:
 def tool(name: str) -> Path:
     """Return the path of an etcd tool, built from its Go module and cached."""
     return build_once(name, pinned_version(), GO_MODULES / name)
+
+
+def etcdctl_shell(directory: Path, **settings: object) -> dict[str, str]:
+    """Return the environment of a shell with etcdctl, linked into `directory`, and these ETCDCTL_* variables."""
+    (directory / "etcdctl").symlink_to(tool("etcdctl"))
+    variables = {f"ETCDCTL_{name.upper()}": str(value) for name, value in settings.items()}
+    return {**os.environ, "PATH": f"{directory}:{os.environ['PATH']}", **variables}
