@@ -38,6 +38,9 @@ ifneq ($(DEV_SERVER),no)
 	else echo "memberflow is installed, but without the Temporal CLI for its local dev server." >&2; exit 1; fi
 	@install -d $(LIB)/memberflow/libexec && ln -s ../../temporal $(LIB)/memberflow/libexec/temporal
 endif
+	@echo Installed $$($(PREFIX)/bin/memberflow --version) as $(PREFIX)/bin/memberflow.
+	@[ "$$(command -v memberflow)" -ef $(PREFIX)/bin/memberflow ] || echo Put $(PREFIX)/bin at the start of your PATH.
+	@printf 'Next: in a shell in which etcdctl works, register your cluster:\n  memberflow setup prod\n'
 
 # Run the product tests that `make test` skips, except those in tests/deploy.
 test-all: N = 5

@@ -51,6 +51,7 @@ def test_setup_uses_etcdctl_variables(machine, cluster):
     password = machine.file.with_name("prod.password")
     assert (table["password_file"], password.read_text()) == (str(password), PASSWORD)
     assert password.stat().st_mode & 0o777 == 0o600
+    assert f"Stored the password in {password}" in result.stdout, result
     unset_etcdctl = {name: "" for name in machine.env if name.startswith("ETCDCTL_")}
     assert machine.run("status", "prod", **unset_etcdctl).code == 0
     again = machine.run("setup", "prod", **unset_etcdctl)

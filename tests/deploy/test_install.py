@@ -8,7 +8,11 @@ import os
 import re
 import shutil
 import subprocess
+import sys
+import tempfile
 import zipfile
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
@@ -16,9 +20,12 @@ import yaml
 from bare_debian import copy_repository
 from provisioning import PAGE, ROOT, VERSION, documented_command, release_notes, run, serve_directory, uv
 
+from memberflow.local.processes import free_port
 from memberflow.local.programs import PROGRAMS
+from support.harness.command import eventually
 from support.harness.dev_server import temporal_cli
 from support.harness.etcd_tools import skip_unavailable
+from support.harness.secure_cluster import PASSWORD, SecureCluster
 
 TIMEOUT = 10 * 60
 SYSTEM_PATH = "/usr/local/bin:/usr/bin:/bin"
@@ -301,6 +308,53 @@ def test_make_install_provides_temporal_without_cache_or_network(fresh_env, tmp_
     assert install_and_fetch(MEMBERFLOW_TEMPORAL_CLI=temporal_cli()) == (0, 0)
     assert install_and_fetch() == (0, 0)
     shutil.rmtree(prefix)
+
+
+@pytest.mark.timeout(TIMEOUT)
+def test_installation_runs_python_example_and_uninstalls_without_a_trace(fresh_env, etcd_binary, tmp_path):
+    """A user follows the README's installation and setup, and then docs/provisioning.md."""
+    copy_repository(tmp_path / "clone")
+    uninstall = "".join(code_blocks("### Uninstall"))
+    expose_temporal, example = code_blocks("## Python")
+    with ExitStack() as cleanup:
+        home = Path(cleanup.enter_context(tempfile.TemporaryDirectory()))  # socket paths have a length limit
+        prefix, config, cluster = home / "opt", home / ".config" / "memberflow", SecureCluster(tmp_path, etcd_binary)
+        cleanup.callback(cluster.stop)
+        cluster.start()
+        cluster.members.append(new := cluster.new_member("etcd-4"))
+        access = cluster.access
+        etcdctl = {"ENDPOINTS": access.endpoints[0], "CACERT": access.ca, "CERT": access.cert, "KEY": access.key}
+        env = fresh_env | {f"ETCDCTL_{name}": str(value) for name, value in etcdctl.items()}
+        env |= {"ETCDCTL_USER": f"root:{PASSWORD}", "HOME": str(home), "UV_CACHE_DIR": str(tmp_path / "uv")}
+        env |= {"MEMBERFLOW_CLUSTERS": str(config / "clusters.toml"), "MEMBERFLOW_TEMPORAL_CLI": temporal_cli()}
+
+        make = ("make", "install", f"UV={uv()}", f"PREFIX={prefix}")
+        installed = run(*make, env=env, cwd=tmp_path / "clone", timeout=TIMEOUT)
+        assert f"Installed memberflow {VERSION} as {prefix}/bin/memberflow" in installed.stdout, installed
+        assert f"Put {prefix}/bin at the start of your PATH" in installed.stdout, installed
+        env["PATH"] = f"{prefix}/bin:{SYSTEM_PATH}"
+        cleanup.callback(run, "sh", "-c", "memberflow down", env=env)
+        set_up = run("sh", "-ec", installed.stdout.splitlines()[-1], env=env)
+        assert (set_up.code, (config / "prod.password").exists()) == (0, True), set_up
+
+        (tmp_path / "join.py").write_text(example.replace("https://10.0.0.14:2380", new.peer_url))
+        script = f"{expose_temporal.replace('7233', str(free_port()))}{sys.executable} join.py"
+        with ThreadPoolExecutor() as threads:
+            joined, env_file = threads.submit(run, "sh", "-ec", script, env=env, cwd=tmp_path), tmp_path / "join.env"
+            eventually(lambda: joined.done() or (env_file.exists() and env_file.read_text()), "join.env", 120)
+            assert not joined.done(), joined.result()
+            new.start(dict(line.split("=", 1) for line in env_file.read_text().splitlines()))
+        assert joined.result().stdout.endswith("promoted\n"), joined.result()
+
+        assert ("PREFIX=/usr/local\n" in uninstall, "CONFIG=/etc/memberflow\n" in uninstall) == (True, True)
+        script = uninstall.replace("/usr/local", str(prefix)).replace("/etc/memberflow", str(config))
+        uninstalled = run("sh", "-ec", script, env=env)
+        assert (uninstalled.code, [path for path in home.rglob("*") if not path.is_dir()]) == (0, []), uninstalled
+
+
+def code_blocks(heading):
+    section = PAGE.partition(f"\n{heading}\n")[2].partition("\n## ")[0]
+    return re.findall(r"^ *```\w+\n(.*?)^ *```", section, re.MULTILINE | re.DOTALL)
 
 
 @pytest.mark.parametrize("missing", ["ensurepip", "venv"])
