@@ -37,7 +37,7 @@ ROOT = Path(__file__).parents[2]
 INTERFACE = ROOT / "docs" / "public-interface.txt"
 HEADER = """\
 # The public interface of memberflow, as CHANGELOG.md defines it. `make reference` generates this file.
-# Once there is a release, it only adds lines. Deleting one by hand is a breaking change, and belongs in the changelog.
+# Once the changelog has a release, regenerating never drops a line. Deleting one by hand is a breaking change.
 """
 
 
