@@ -16,7 +16,8 @@ from memberflow.membership.reasons.lists import join_words
 def peer_connectivity_warnings(status: ClusterStatus) -> tuple[Warn, ...]:
     """Return a warning for each pair of partitioned members, and for each member that its peers cannot dial."""
     running = sorted(filter(status.is_running, status.members), key=lambda m: (m.name, m.id))
-    warnings = [_warn_partitioned(a, b) for a, b in combinations(running, 2) if status.are_partitioned(a.id, b.id)]
+    pairs = combinations(running, 2)
+    warnings = [_warn_partitioned(status, a, b) for a, b in pairs if status.are_partitioned(a.id, b.id)]
     for member in running:
         peers = [
             peer
@@ -34,7 +35,12 @@ def describe_disconnected_peers(status: ClusterStatus) -> tuple[str, ...]:
     return tuple(f"{warning.message} ({warning.hint})" for warning in peer_connectivity_warnings(status))
 
 
-def _warn_partitioned(first: Member, second: Member) -> Warn:
+def _warn_partitioned(status: ClusterStatus, first: Member, second: Member) -> Warn:
+    """Warn about a partition. One that neither end reports was inferred from a member's silence toward the leader."""
+    if not (status.cannot_dial(first.id, second.id) or status.cannot_dial(second.id, first.id)):
+        silent = second if first.id == status.leader else first
+        message = f"the leader receives nothing from {silent.label}, but neither reports a broken connection"
+        return Warn(message, "check whether its disk hangs, and then the network", code=Code.PEERS_DISCONNECTED)
     addresses = [host_port_of(m.peer_urls[0]) or (m.peer_urls[0], 0) for m in (first, second)]
     hosts, ports = (" and ".join(dict.fromkeys(map(str, values))) for values in zip(*addresses, strict=True))
     return Warn(

@@ -93,7 +93,9 @@ def describe_unresponsive_voter(cluster: str, status: ClusterStatus, voter: Memb
         return Warn(message, hint_for_unreachable_voters(status, (voter,)), code=Code.VOTER_UNREACHABLE)
     replace_it = f"replace it: `{replace_command(cluster, voter.id)}`"
     if status.state(voter) is State.CUT_OFF:
-        return Warn(message, f"restore its connection to the leader, or {replace_it}", code=Code.VOTER_CUT_OFF)
+        return Warn(
+            message, f"check its disk and its connection to the leader, or {replace_it}", code=Code.VOTER_CUT_OFF
+        )
     return Warn(message, f"restart it, or {replace_it}", code=Code.VOTER_DOWN)
 
 
