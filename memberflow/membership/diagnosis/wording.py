@@ -236,8 +236,13 @@ def hint_for_unreachable_voters(status: ClusterStatus, voters: Collection[Member
     if names := ", ".join(m.name or m.id for m in starting):
         hints.append(f"wait for {names} to catch up, and check its log if it does not")
     if names := ", ".join(m.name or m.id for m in voters if m not in starting):
-        hints.append(f"add a reachable client URL for {names} to `endpoints` in the clusters file")
+        hints.append(hint_for_endpoints(names))
     return "; ".join(hints)
+
+
+def hint_for_endpoints(names: str) -> str:
+    """Return the hint for members whose advertised client URLs this worker cannot reach."""
+    return f"add a reachable client URL for {names} to `endpoints` in the clusters file"
 
 
 def describe_missing_metrics(status: ClusterStatus, members: Collection[Member]) -> str:

@@ -8,6 +8,7 @@ from memberflow.membership.diagnosis.peers import describe_disconnected_peers
 from memberflow.membership.diagnosis.wording import (
     describe_blocked_database,
     describe_unhealthy_voters,
+    hint_for_endpoints,
     hint_for_forcing,
     hint_for_unreachable_voters,
     unhealthy_voters_code,
@@ -37,7 +38,10 @@ def wait_if_unstable(status: ClusterStatus, _: object = None) -> Wait | None:
     if status.leader in status.blocked:
         return Wait(_describe_blocked_leader(status), code=Code.LEADER_UNRESPONSIVE)
     if status.leader not in status.statuses:
-        message = f"the leader {status.leader} is unresponsive ({status.unresponsive_reason(status.leader)})"
+        cause = status.unresponsive_reason(status.leader)
+        message = f"the leader {status.leader} does not respond to this worker ({cause})"
+        if leader := status.member(status.leader):
+            message += f". If it is running, {hint_for_endpoints(leader.name)}"
         return Wait(message, code=Code.LEADER_UNRESPONSIVE)
     if status.list_conflicts:
         message = f"the voters disagree about the member list ({'; '.join(status.list_conflicts)})"
