@@ -5,9 +5,11 @@ from __future__ import annotations
 import shlex
 import shutil
 import time
+from contextlib import closing
 from datetime import datetime
 
-from support.harness.core import eventually
+from memberflow.etcd.stubs import rpc_pb2
+from support.harness.core import eventually, follower
 
 
 def test_wait_shows_its_deadline_and_timeout_prints_the_command_to_run_again(harness, tmp_path):
@@ -35,7 +37,7 @@ def test_wait_shows_its_deadline_and_timeout_prints_the_command_to_run_again(har
 
     result = watching.wait()
     error = result.stderr.partition("Error: ")[2]
-    assert (result.code, "memberflow env" in result.stderr) == (1, False), result
+    assert (result.code, "memberflow env" in error) == (1, False), result
     assert f"did not start within start_timeout (16s): {diagnosis}" in " ".join(error.split())
     assert shlex.split(error.splitlines()[-1]) == ["memberflow", *join]
     assert max(map(len, (glance.stderr + status.stdout + result.stderr).splitlines())) <= 200
@@ -51,18 +53,44 @@ def test_wait_shows_its_deadline_and_timeout_prints_the_command_to_run_again(har
     assert harness.run("watch", cluster.name, new.name, "--json").json["outcome"] == "promoted"
 
 
-def test_watch_exits_when_new_member_formed_its_own_cluster(harness):
-    """`watch` prints the remedy and exits, because the change needs an operator."""
+def test_watch_exits_when_new_member_formed_its_own_cluster(harness, tmp_path):
+    """With --config-file, etcd ignores its member env. `watch` prints the remedy and exits: it takes an operator."""
     cluster = harness.cluster()
     join = cluster.join(cluster.new_member())
     member_env = join.member_env()
-    standalone = {"ETCD_INITIAL_CLUSTER": f"{join.new.name}={join.new.peer_url}", "ETCD_INITIAL_CLUSTER_STATE": "new"}
-    join.new.start({**member_env, **standalone})
+    own_settings = "".join(flag.removeprefix("--").replace("=", ": ", 1) + "\n" for flag in join.new.command[1:])
+    own_settings += f"initial-advertise-peer-urls: {join.new.peer_url}\ninitial-cluster: default={join.new.peer_url}\n"
+    (tmp_path / "etcd.yaml").write_text(own_settings)
+    flags, join.new.flags = join.new.flags, (f"--config-file={tmp_path}/etcd.yaml",)
+    join.new.start(member_env)
+    join.new.flags = flags
     watch = harness.run("watch", cluster.name, join.new.name)
     assert watch.code == 4, watch
     assert "empty its data directory and restart it with" in watch.stderr.lower(), watch
     assert f"the variables in {join.env_file}" in watch.stderr, watch
+    assert "--config-file" in watch.stderr, watch
+    assert f"memberflow env {cluster.name} {join.new.name} -o yaml" in watch.stderr, watch
     join.new.kill()
     shutil.rmtree(join.new.directory / "data")
     join.new.start(member_env)
     assert join.wait().json["outcome"] == "promoted"
+
+
+def test_advice_for_an_outdated_env_file_leads_to_the_current_variables(harness):
+    cluster = harness.cluster(fresh=True)
+    cluster.single_use = True
+    old, join = follower(cluster), cluster.join(cluster.new_member(), "--until", "added")
+    assert join.wait().code == 0
+    with closing(cluster.client(cluster.leader())) as client:
+        client.clusterstub.MemberRemove(rpc_pb2.MemberRemoveRequest(ID=int(cluster.id_of(old), 16)), timeout=5)
+    join.start_member()
+    eventually(join.new.process.exit_code, "etcd to reject the outdated member list")
+
+    def advice():
+        return harness.run("status", cluster.name, "--json").json["changes"][0]["hint"]
+
+    hint = eventually(advice, "the diagnosis", 60)
+    command = ("env", cluster.name, join.new.name)
+    assert f"`memberflow {' '.join(command)}`" in hint
+    join.new.start(harness.run(*command, "--json").json)
+    assert harness.run("watch", cluster.name, join.new.name, "--json").json["outcome"] == "promoted"

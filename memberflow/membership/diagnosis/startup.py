@@ -7,7 +7,6 @@ from collections.abc import Iterator
 from memberflow.membership.model.member_env import member_list_source
 from memberflow.membership.model.status import ClusterStatus
 from memberflow.membership.model.verdicts import StepContext
-from memberflow.membership.model.versions import parse_version
 from memberflow.membership.reasons.errors import MemberflowError
 from memberflow.membership.reasons.etcd_errors import Kind, has_kind
 from memberflow.membership.reasons.reason import Reason
@@ -18,12 +17,6 @@ _LEADER_VIEW_BY_STATE = {
     "StateSnapshot": "the leader is sending it a snapshot",
     "StateReplicate": "the leader can reach it",
 }
-
-# Verified by experiment: etcd 3.7 cannot read log entries written by 3.5. Forcing a snapshot gets rid of them.
-_LEGACY_LOG_HINT = (
-    "If the log shows `unmarshal should never fail`, etcd 3.7 cannot read the entries that the voters still have from "
-    "3.5; restart each voter once with --snapshot-count=1, then once more without it"
-)
 
 
 def describe_variables(cluster: str, name: str, env_file: object = None) -> str:
@@ -44,7 +37,11 @@ def diagnose_not_started(
     the issuer of the member's peer certificate and that of a voter's; each is empty if no certificate was presented.
     """
     variables = describe_variables(context.cluster, context.name)
-    start_afresh = f"empty its data directory and restart it with {variables}"
+    config_file = (
+        "If etcd reads a --config-file, it ignores the variables: put the output of "
+        f"`memberflow env {context.cluster} {context.name} -o yaml` into that file"
+    )
+    start_afresh = f"empty its data directory and restart it with {variables}\n{config_file}"
     check_connection = "check that the voters can reach this URL and trust its certificate"
     leader_view = "the leader reports no progress for it"
     if progress := status.progress.get(context.member_id):
@@ -56,9 +53,10 @@ def diagnose_not_started(
         return Reason(message, "give it a certificate from the voters' CA and restart it")
     if has_kind(probe_result, Kind.ClientCertRequired):
         message = f"a server is listening at its peer URL, but {leader_view}. It has probably formed its own cluster"
-        return Reason(message, f"{start_afresh}\nIf it was started that way, {check_connection}")
+        return Reason(message, f"{start_afresh}\nIf it already has these settings, {check_connection}")
     if isinstance(probe_result, MemberflowError):
-        advice = (f"start etcd there with an empty data directory and {variables}", *_advice_on_exit(status, context))
+        start = f"start etcd there with an empty data directory and {variables}"
+        advice = (start, config_file, *_advice_on_exit(status, context))
         return Reason(f"nothing responds at its peer URL ({probe_result})", "\n".join(advice))
     if probe_result != status.cluster_id:
         message = (
@@ -73,8 +71,11 @@ def _advice_on_exit(status: ClusterStatus, context: StepContext) -> Iterator[str
     """Yield what to do if etcd exits at its first start, which looks the same as not having been started."""
     if context.peer_urls[0].startswith("https:"):
         yield "If it exits, check its log: a common cause is a peer certificate that the voters reject"
+    # The CLI names the env file in place of `describe_variables`, but that file may be the outdated one.
+    command = f"`memberflow env {context.cluster} {context.name}`"
+    yield f"If it exits, the member list may have changed: get the current variables with {command}, and start it again"
     # The voter may have recovered since it served its list, so this advice cannot wait for evidence of a stall.
-    unequal = 'If it exits with "member count is unequal"'
+    unequal = 'If it still exits with "member count is unequal"'
     if (source := member_list_source(status)) and source.id not in status.readers:
         yield (
             f"{unequal}, it got an outdated member list from {source.name or source.id}, which may be stalled: start "
@@ -82,20 +83,3 @@ def _advice_on_exit(status: ClusterStatus, context: StepContext) -> Iterator[str
         )
     else:
         yield f"{unequal}, a stalled voter served an outdated member list: start it again once that voter has recovered"
-    if _may_have_legacy_log(status):
-        yield _LEGACY_LOG_HINT
-
-
-def hint_for_stalled_learner(status: ClusterStatus, member_id: str) -> str:
-    """Return what to check if a learner has stopped making progress."""
-    if member_id not in status.statuses and _may_have_legacy_log(status):
-        return (
-            f"check the new member's log. {_LEGACY_LOG_HINT}. Otherwise, check its disk and its peer and client ports"
-        )
-    return "check the new member's log, its disk, and its peer and client ports"
-
-
-def _may_have_legacy_log(status: ClusterStatus) -> bool:
-    """Return whether a 3.7 member could join and receive entries from 3.5, which only a 3.6 voter can still have."""
-    versions = {parse_version(s.version)[:2] for s in status.statuses.values()}
-    return min(versions, default=None) == (3, 6)

@@ -16,6 +16,7 @@ class Section(Enum):
     FROM_HTTP_TO_HTTPS = ("Maintenance", "From http to https")
     DATA_DIVERGED = (RUNBOOK, Failure.DATA_DIVERGED.value)
     DATABASE_FULL = (RUNBOOK, "The database is full (NOSPACE)")
+    ETCD_ERRORS = (RUNBOOK, "Error messages from etcd and kubeadm")
     LAST_SURVIVOR = (RUNBOOK, "Recover from the last surviving voter")
 
     def __str__(self) -> str:
