@@ -4,13 +4,16 @@ from __future__ import annotations
 
 import re
 import shlex
+import socket
 import subprocess
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 import trustme
 
+from memberflow.etcd.client import EtcdClient
 from memberflow.local.processes import free_port
+from memberflow.membership.etcd import ConnectionConfig
 from memberflow.membership.reasons.codes import Code
 from memberflow.membership.reasons.failures import Failure
 from support.checks.write_load import WriteLoad
@@ -167,7 +170,7 @@ def test_voter_in_a_crash_loop_never_counts(harness):
     assert harness.run("ok-to-stop", cluster.name, leader.name, "--min-uptime", "5s", "--timeout", "30s").code == 0
 
 
-def test_no_member_may_be_stopped_while_a_peer_certificate_has_expired(harness, tmp_path):
+def test_unreadable_peer_certificate_is_a_warning_and_an_expired_one_a_refusal(harness, tmp_path):
     authority, certificate = trustme.CA(), tmp_path / "peer.pem"
     authority.cert_pem.write_to_path(tmp_path / "ca.pem")
     expired = authority.issue_cert("127.0.0.1", not_after=datetime.now(UTC) - timedelta(days=1))
@@ -178,9 +181,32 @@ def test_no_member_may_be_stopped_while_a_peer_certificate_has_expired(harness, 
     # The member keeps its http URL for raft, and serves the certificate at a second one.
     urls = f"{member.peer_url},https://127.0.0.1:{free_port()}"
     etcdctl(f"etcdctl member update {cluster.id_of(member)} --peer-urls={urls}", through=leader)
+    # So far the worker cannot connect to that port, as if a firewall were in the way.
+    result = harness.run("ok-to-stop", cluster.name, leader.name, *ANY_UPTIME, "--timeout", "30s", "--json")
+    unread = [w["message"] for w in result.json["warnings"] if w["code"] == Code.PEER_CERTIFICATE_UNREADABLE]
+    assert (result.code, [member.name in message for message in unread]) == (0, [True]), result
+    assert Code.PEER_CERTIFICATE_UNREADABLE not in harness.run("status", cluster.name, "--json").stdout
     member.kill()
     member.flags = (f"--listen-peer-urls={urls}", f"--peer-cert-file={certificate}", f"--peer-key-file={certificate}")
     cluster.revive(member)
     assert ask(cluster, leader.name, "--timeout", "1h") == (5, Code.PEER_CERTIFICATE_EXPIRED)
     authority.issue_cert("127.0.0.1").private_key_and_cert_chain_pem.write_to_path(certificate)
     assert ask(cluster, leader.name, "--timeout", "30s") == (0, None)
+
+
+def test_certificates_are_checked_although_several_endpoints_are_silent(harness):
+    """Trying them in turn takes longer than the heartbeat timeout of the activity."""
+    cluster = harness.cluster(fresh=True, stable=False)
+    cluster.single_use = True
+    silent = [socket.create_server(("127.0.0.1", 0)) for _ in range(7)]
+    cluster.cleanups += [server.close for server in silent]
+    cluster.endpoints_override = [*(f"http://127.0.0.1:{s.getsockname()[1]}" for s in silent), *cluster.endpoints()]
+    harness.write_clusters_file()
+    result = harness.run("doctor", "--json")  # it checks them before a status check has found the members
+    assert (cluster.name in result.stdout, Code.CERTIFICATES_UNCHECKED in result.stdout) == (True, False), result
+
+
+def test_yes_warns_if_no_endpoint_lists_the_members_whose_certificates_are_to_be_read():
+    """The status check may still succeed, through the voters that a past change has recorded."""
+    etcd = EtcdClient(ConnectionConfig((f"http://127.0.0.1:{free_port()}",)))
+    assert [warning.code for warning in etcd.expiring_certificates()] == [Code.PEER_CERTIFICATE_UNREADABLE]

@@ -27,13 +27,15 @@ class Code(StrEnum):
     VOTER_DOWN = "VoterDown"
     #: A voter responds to the worker, but the leader receives nothing from it.
     VOTER_CUT_OFF = "VoterCutOff"
-    #: A voter has been running for less than `--min-uptime`, so `ok-to-stop` does not count it yet.
+    #: A voter has been running for less than `--min-uptime`, so `ok-to-stop` and `status --check` do not count it yet.
     VOTER_RECENTLY_STARTED = "VoterRecentlyStarted"
     #: A member's peer certificate has expired. Its connections keep working, but none can be made after a restart.
     PEER_CERTIFICATE_EXPIRED = "PeerCertificateExpired"
+    #: The worker could not read a peer certificate, for example because of a firewall, so it may have expired.
+    PEER_CERTIFICATE_UNREADABLE = "PeerCertificateUnreadable"
     #: The worker could not check whether any certificate has expired.
     CERTIFICATES_UNCHECKED = "CertificatesUnchecked"
-    #: A voter's uptime is unknown, so `ok-to-stop` cannot tell whether it keeps restarting.
+    #: A voter's uptime is unknown, so `ok-to-stop` and `status --check` cannot tell whether it keeps restarting.
     UPTIME_UNKNOWN = "UptimeUnknown"
     #: A member joins while a voter is down. If that voter will not return, it should be replaced instead.
     DEAD_VOTER_REMAINS = "DeadVoterRemains"
