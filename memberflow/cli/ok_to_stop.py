@@ -9,7 +9,15 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from memberflow.cli.app import INSPECT, app, examples, run
-from memberflow.cli.options import Cluster, Json, Output, duration_option
+from memberflow.cli.options import (
+    DEFAULT_MIN_UPTIME,
+    AssumeConnected,
+    Cluster,
+    Json,
+    MinUptime,
+    Output,
+    duration_option,
+)
 from memberflow.cli.terminal import (
     error_to_json,
     print_hint,
@@ -44,19 +52,8 @@ def ok_to_stop(
     timeout: Annotated[
         timedelta | None, duration_option("--timeout", "Keep checking for this long, unless waiting cannot help.")
     ] = None,
-    min_uptime: Annotated[
-        timedelta,
-        duration_option(
-            "--min-uptime",
-            "Count a voter only once it has been running this long, to rule out a crash loop. 0s turns this off.",
-        ),
-    ] = "30s",  # type: ignore[assignment]
-    assume_connected: Annotated[
-        bool,
-        typer.Option(
-            "--assume-connected", help="Assume that voters whose /metrics is unavailable can reach each other."
-        ),
-    ] = False,
+    min_uptime: MinUptime = DEFAULT_MIN_UPTIME,
+    assume_connected: AssumeConnected = False,
     assume_flag_removed: Annotated[
         bool,
         typer.Option(

@@ -68,7 +68,7 @@ def test_cluster_commands_print_the_documented_fields(harness, dedicated, tmp_pa
     run("Errors", "status", "nowhere")
     run("doctor", "doctor")
     run("status CLUSTER", "status", "full")
-    run("status CLUSTER", "status", prod, "--check", "--timeout", "1m")
+    run("status CLUSTER", "status", prod, "--check", "--min-uptime", "0s", "--timeout", "1m")
     run("ok-to-stop", "ok-to-stop", prod, "etcd-1", "--min-uptime", "0s", "--timeout", "1m")
     run("--dry-run", *join, "--dry-run")
     run("--dry-run", "apply", prod, "--from", str(members), "--dry-run")

@@ -5,11 +5,13 @@ from __future__ import annotations
 import re
 import subprocess
 import sys
+import time
 from pathlib import Path
 
 from memberflow.etcd.stubs import rpc_pb2
 from memberflow.membership.reasons.codes import Code
-from support.harness.core import eventually
+from support.harness.core import eventually, follower
+from support.harness.relay import Fault
 
 DOCS = Path(__file__).parents[2] / "docs"
 # Each program sends its command line to the test, and exits with the code that the test replies.
@@ -39,7 +41,7 @@ def run_restart_loop(page, cluster, lost=None):
             names = {host: member.name for host, member in members.items()}
             names |= {"prod": cluster.name, "10m": "1s" if lost in stopped else "60s"}
             arguments = [names.get(word, word) for word in words[words.index("memberflow") + 1 :]]
-            arguments += ["--min-uptime=0s"] if "ok-to-stop" in arguments else []
+            arguments += ["--min-uptime=0s"]
             return cluster.harness.run(*arguments, timeout=120).code
         [member] = [members[word] for word in words if word in members]
         if {"stop", "delete"} & {*words}:
@@ -67,13 +69,38 @@ def test_restart_loops_fail_unless_every_host_returns(harness):
     assert run_restart_loop("maintenance.md", cluster) == (0, members)
 
 
+def test_status_check_fails_while_a_voter_keeps_crashing(harness):
+    """The voter is healthy between its crashes, and the check polls often enough to see that."""
+    cluster = harness.cluster(fresh=True, stable=False)
+    crashing = follower(cluster)
+    check = harness.command("status", cluster.name, "--check", "--timeout", "45s", "--json")
+    while check.is_running():
+        crashing.kill()
+        cluster.revive(crashing)
+        crash_at = time.monotonic() + 12
+        eventually(lambda at=crash_at: time.monotonic() > at or not check.is_running(), "the next crash")
+    result = check.wait()
+    assert result.code == 5, result
+    assert f"not healthy: {crashing.name} started less than 30s ago" in " ".join(result.stderr.split()), result
+    result = harness.run("status", cluster.name, "--check", "--min-uptime", "3s", "--timeout", "30s")
+    assert result.code == 0, result
+    assert harness.run("status", cluster.name, "--min-uptime", "3s").code == 2
+
+
+def test_status_check_only_warns_about_an_unknown_uptime(harness):
+    cluster = harness.cluster()
+    cluster.inject(Fault("GET /metrics", "refuse", times=None))
+    result = harness.run("status", cluster.name, "--check", "--assume-connected", "--json")
+    assert (result.code, Code.UPTIME_UNKNOWN in [w["code"] for w in result.json["warnings"]]) == (0, True), result
+
+
 def test_status_check_writes_no_key_and_fails_on_an_alarm_or_without_quorum(harness):
     cluster = harness.cluster(2, fresh=True, stable=False)
     cluster.single_use = True
     first, second = cluster.members
 
     def check(*args):
-        result = harness.run("status", cluster.name, "--check", "--json", *args)
+        result = harness.run("status", cluster.name, "--check", "--min-uptime=0s", "--json", *args)
         assert result.json["ok"] == (result.code == 0), result
         return result.code, result.json.get("reason_code")
 

@@ -17,6 +17,7 @@ from memberflow.membership.model.requested_change import RequestedChange
 from memberflow.membership.rules.cluster import diagnose
 from memberflow.membership.rules.endpoints import check_configured_endpoints
 from memberflow.membership.rules.healthy import find_health_problem
+from memberflow.membership.rules.stop import StopRequest
 from memberflow.membership.steps import STEPS
 from memberflow.payloads.activity_io import StepInput
 from memberflow.payloads.inspection import HealthSummary
@@ -75,7 +76,7 @@ def test_no_rule_raises_whatever_a_member_reports(member_id, entry, response, sc
     ):
         assert preflight_checks(status, request, LOOSE, **facts)
     assert ok_to_stop(status, ["etcd-2"], min_uptime=timedelta(seconds=30)).kind
-    find_health_problem(status, "prod")
+    find_health_problem(status, StopRequest("prod", (), timedelta(seconds=30)))
     diagnose(status, "prod", is_changing=False)
     check_configured_endpoints(status, facts["endpoints"], "prod")
     HealthSummary.of(status)

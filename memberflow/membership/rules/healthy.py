@@ -10,15 +10,17 @@ from memberflow.membership.reasons.lists import join_words
 from memberflow.membership.reasons.reason import Reason
 from memberflow.membership.rules.cluster import blocking_alarm
 from memberflow.membership.rules.common_guards import wait_if_unstable
+from memberflow.membership.rules.stop import StopRequest, recently_started, wait_for_uptime
 
 
-def find_health_problem(status: ClusterStatus, cluster: str, *, assume_connected: bool = False) -> Reason | None:
+def find_health_problem(status: ClusterStatus, request: StopRequest) -> Reason | None:
     """
     Return None if every voter is shown to be healthy and connected, and no alarm blocks writes. Otherwise, say why not.
 
-    Learners do not matter. `assume_connected` excuses the voters whose `/metrics` is unavailable.
+    Learners do not matter. The request's `assume_connected` excuses the voters whose `/metrics` is unavailable. A voter
+    must also have its `min_uptime`, if its uptime is known: one in a crash loop looks healthy between two crashes.
     """
-    if problem := blocking_alarm(status, cluster) or wait_if_unstable(status):
+    if problem := blocking_alarm(status, request.cluster) or wait_if_unstable(status):
         return problem
     if unhealthy := describe_unhealthy_voters(status):
         return Reason(unhealthy, code=Code.VOTERS_DIVERGED if status.diverged else unhealthy_voters_code(status))
@@ -27,8 +29,9 @@ def find_health_problem(status: ClusterStatus, cluster: str, *, assume_connected
     if disconnected := peer_connectivity_warnings(status.without(*(m.id for m in status.learners))):
         return disconnected[0]
     unknown = [m.name for m in status.voters if not status.connectivity or m.id in status.connectivity.without_metrics]
-    if unknown and len(status.voters) > 1 and not assume_connected:
+    if unknown and len(status.voters) > 1 and not request.assume_connected:
         message = f"cannot check the peer connectivity of {join_words(sorted(unknown))}: `/metrics` is unavailable"
         hint = "give the worker access to `/metrics`, or check the peer connections yourself and use --assume-connected"
         return Reason(message, hint, Code.PEER_CONNECTIVITY_UNKNOWN)
-    return None
+    recent = recently_started(status, status.voters, request.min_uptime)
+    return wait_for_uptime(recent, request.min_uptime) if recent else None
