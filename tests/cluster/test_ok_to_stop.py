@@ -198,12 +198,17 @@ def test_certificates_are_checked_although_several_endpoints_are_silent(harness)
     """Trying them in turn takes longer than the heartbeat timeout of the activity."""
     cluster = harness.cluster(fresh=True, stable=False)
     cluster.single_use = True
-    silent = [socket.create_server(("127.0.0.1", 0)) for _ in range(7)]
+    silent = [socket.create_server(("127.0.0.1", 0)) for _ in range(9)]
     cluster.cleanups += [server.close for server in silent]
     cluster.endpoints_override = [*(f"http://127.0.0.1:{s.getsockname()[1]}" for s in silent), *cluster.endpoints()]
     harness.write_clusters_file()
-    result = harness.run("doctor", "--json")  # it checks them before a status check has found the members
-    assert (cluster.name in result.stdout, Code.CERTIFICATES_UNCHECKED in result.stdout) == (True, False), result
+    # The workflow of `doctor` checks them first, while the worker does not know yet which endpoints are silent.
+    workflow_id = f"memberflow:ask:ListClusters:{cluster.name}"
+    options = ("--type", "ListClusters", "--task-queue", "memberflow", "--workflow-id", workflow_id)
+    harness.temporal("workflow", "execute", *options)
+    history = harness.executions.history(workflow_id)
+    started = filter(None, (event.get("activityTaskStartedEventAttributes") for event in history))
+    assert {activity["attempt"] for activity in started} == {1}, history
 
 
 def test_yes_warns_if_no_endpoint_lists_the_members_whose_certificates_are_to_be_read():

@@ -77,6 +77,6 @@ def test_no_rule_raises_whatever_a_member_reports(member_id, entry, response, sc
         assert preflight_checks(status, request, LOOSE, **facts)
     assert ok_to_stop(status, ["etcd-2"], min_uptime=timedelta(seconds=30)).kind
     find_health_problem(status, StopRequest("prod", (), timedelta(seconds=30)))
-    diagnose(status, "prod", is_changing=False)
+    diagnose(status, "prod", {}, is_changing=False)
     check_configured_endpoints(status, facts["endpoints"], "prod")
     HealthSummary.of(status)
