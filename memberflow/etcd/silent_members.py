@@ -27,11 +27,13 @@ from memberflow.membership.reasons.etcd_errors import Kind, has_kind
 # A member is silent once the leader has received nothing from it for this long. A running voter responds to heartbeats,
 # and if a congested link delays those, it asks for votes within two election timeouts (raft.go, `tickElection`).
 SILENCE_PERIOD = 2.0
-# The same, for a member to which the leader has no connection either. It could still be posting its responses.
+# The shorter period that applies if the leader also reports no connection to the member. It is not zero, because a
+# member without a stream to the leader can still send its raft messages as individual HTTP POST requests.
 DISCONNECTED_SILENCE_PERIOD = 0.3
 # The first interval between polls of the leader's view. It doubles with each poll.
 MIN_POLL_INTERVAL = 0.02
-# The timeout of the requests that tell a blocked database from a silent process. They reuse an open connection.
+# The timeout of the requests that distinguish a member with a blocked database from one that is not running. They reuse
+# an open connection.
 BLOCKED_PROBE_TIMEOUT = 0.5
 # The timeout of a TCP connection attempt. It allows for one lost SYN, which Linux repeats after a second.
 CONNECT_TIMEOUT = 1.5
@@ -45,7 +47,7 @@ class Blocked:
     """A member whose process responds, although its database does not."""
 
     url: str
-    #: None if its `/metrics` does not tell.
+    #: None if its `/metrics` is unavailable, or lacks that metric.
     is_defragmenting: bool | None
 
 
@@ -57,7 +59,8 @@ def find_blocked(
 
     Return the members with a blocked database by ID, and whether `Status` has succeeded anywhere this time. During a
     defragmentation, or if the database hangs (etcd#15477), a member serves its local member list and `/metrics` at
-    once, but not `Status` (verified on 3.5 to 3.7). A response counts only for the member that its URL belongs to.
+    once, but not `Status` (verified on 3.5 to 3.7). A response is used only if `check.speaks_for` attributes its URL to
+    the member that it names.
     """
     urls = check.timed_out_urls
     if not urls:
@@ -74,9 +77,10 @@ def find_blocked(
         local_id = parsing.read_local_id(metrics.body)
         member_id = parsing.hex_id(lists[url].header.member_id) if url in lists else local_id
         if check.speaks_for(url, member_id) and has_kind(statuses[url], Kind.DeadlineExceeded):
-            # A distant member needs longer for a page than the probe allows.
+            # For a distant member, the probe's timeout is too short for `/metrics`, so retry with the normal one.
             body = page(url, "/metrics", PAGE_TIMEOUT).body if metrics.timed_out else metrics.body
-            is_own = parsing.read_local_id(body) in ("", member_id)  # a load balancer may have picked another member
+            # If the URL is a load balancer's, the metrics may have come from a different member.
+            is_own = parsing.read_local_id(body) in ("", member_id)
             blocked[member_id] = Blocked(url, parsing.read_is_defragmenting(body) if is_own else None)
     return blocked, bool(successful(statuses))
 
@@ -89,10 +93,15 @@ def find_listening(
     scheduler: Scheduler,
 ) -> tuple[str, ...]:
     """
-    Return the IDs of the unresponsive voters that may be running, and that accept a connection at one of `failed_urls`.
+    Return the IDs of the unresponsive voters that are not known to be down, and accept a TCP connection.
 
     etcd listens on its client port from the start, but serves it only once it has applied its log (`serve` in
-    server/embed/serve.go). `owners` has the ID of the member last known at each URL. Any other URL may be anybody's.
+    server/embed/serve.go). Such a voter may still be starting, so --force must not count it as healthy but out of
+    reach.
+
+    `failed_urls` are the URLs at which `Status` has failed, and `owners` maps a URL to the ID of the member that was
+    last known there. An open port is attributed to a voter if it advertises the URL or was last known there. If a URL
+    has no known owner, it could belong to any of these voters, so it is attributed to all of them.
     """
     candidates = {
         m.id: {url for url in failed_urls if url in m.client_urls or owners.get(url, m.id) == m.id}
@@ -119,10 +128,12 @@ class ContactCheck:
     Asks the leader about the members whose state is unknown: do they acknowledge a new entry, or are they silent?
 
     A member that does neither, such as one that replays the log over a slow link, stays unknown. Raft's replication
-    state cannot tell: a frozen member stays in StateReplicate, and a slow one falls back to StateProbe.
+    state does not distinguish these cases: a frozen member stays in StateReplicate, and a slow one falls back to
+    StateProbe.
 
-    `progress` and `metrics` read the leader's pages, and `commit` appends a raft entry. `traffic` is updated in place
-    and outlives the check, so that a silence need not be waited for twice.
+    `progress` and `metrics` read the leader's `/debug/vars` and `/metrics`, and `commit` appends a raft entry.
+    `traffic` is updated in place and outlives the check, so that the next check need not wait again for a member that
+    has already been silent for long enough.
     """
 
     def __init__(
@@ -143,7 +154,12 @@ class ContactCheck:
         self._members = [m for m in (*status.voters, *status.learners) if self._is_worth_checking(m)]
 
     def _is_worth_checking(self, member: Member) -> bool:
-        """Skip a learner that is starting or syncing, which every join polls, and a voter that receives a snapshot."""
+        """
+        Return whether the member's state is unknown, and this check could settle it.
+
+        A member that is receiving a snapshot acknowledges no entries, so it is skipped. So is a learner that has not
+        started or is replicating: every join polls in those phases, and the check would slow down each poll.
+        """
         states = ("StateProbe",) if member.is_learner else ("StateProbe", "StateReplicate")
         progress = self._status.progress.get(member.id)
         return (
@@ -159,7 +175,8 @@ class ContactCheck:
             return set(), set()
         periods = self._read_traffic()
         silent = _expired(periods)
-        # A learner is worth waiting for only if the leader has lost its connection too, which takes little time.
+        # Wait for each voter that is not yet known to be silent. Wait for a learner only if that takes no longer than
+        # DISCONNECTED_SILENCE_PERIOD, as when the leader has no connection to it.
         pending = {
             m.id: periods.get(m.id, SILENCE_PERIOD)
             for m in self._members
@@ -200,7 +217,11 @@ class ContactCheck:
             interval *= 2
 
     def _read_traffic(self) -> dict[str, float]:
-        """Return for how many more seconds each member has to stay silent. Empty without the leader's `/metrics`."""
+        """
+        Return, by member ID, for how many more seconds the leader must receive nothing before the member is silent.
+
+        The value is 0 or less for a member that is already silent. The result is empty without the leader's `/metrics`.
+        """
         status, asked_at = self._status, self._scheduler.now()
         page = self._metrics()
         connected = parsing.read_active_peers(status.leader, page)
