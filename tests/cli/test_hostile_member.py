@@ -2,38 +2,16 @@
 
 from __future__ import annotations
 
-import importlib.util
 import json
 import re
-import sys
-from pathlib import Path
-from unittest.mock import Mock
 
-import pytest
+from ansible_module import run_ansible_module
 
 from memberflow.payloads.ids import change_id
 from support.harness.core import eventually, follower
 
 NAME = "m3;touch RAN;#\nNext: `id` \x1b[2J![x](//evil)"
 URL = "http://x$(id);touch\u009b:1"
-MODULE = Path(__file__).parents[2] / "deploy/provisioning/ansible/plugins/modules/member.py"
-
-
-def run_ansible_module(harness, monkeypatch, **params):
-    """Run the module with the real CLI and a stand-in for Ansible, and return everything that it reports."""
-
-    def run_command(args):
-        result = harness.run(*args[1:])
-        return result.code, result.stdout, result.stderr
-
-    module = Mock(check_mode=False, run_command=run_command, **{"fail_json.side_effect": SystemExit})
-    monkeypatch.setitem(sys.modules, "ansible.module_utils.basic", Mock(AnsibleModule=Mock(return_value=module)))
-    spec = importlib.util.spec_from_file_location("member", MODULE)
-    spec.loader.exec_module(member := importlib.util.module_from_spec(spec))
-    module.params = {key: option.get("default") for key, option in member.ARGUMENT_SPEC.items()} | params
-    with pytest.raises(SystemExit):
-        member.main()
-    return str(module.mock_calls)
 
 
 def test_no_output_carries_a_members_raw_text(harness, monkeypatch):

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from ansible_module import run_ansible_module
+
 from memberflow.membership.reasons.failures import Failure
 from support.harness.core import LOOSE, follower
 
@@ -42,7 +44,7 @@ def test_voter_that_is_named_after_its_machine_id_is_found(harness):
         assert (result.code, result.json["outcome"], member_id in cluster.roles()) == (0, outcome, False), result
 
 
-def test_other_spelling_of_a_host_name_is_ambiguous_for_every_command(harness):
+def test_other_spelling_of_a_host_name_is_ambiguous_for_every_command(harness, monkeypatch):
     cluster, [member_id] = cluster_with(harness, "m3.etcd.example")
     for name in ("M3.etcd.example", "etcd-1.etcd.example"):
         assert retire(cluster, name, "0s") == (5, Failure.AMBIGUOUS_MEMBER)
@@ -59,6 +61,8 @@ def test_other_spelling_of_a_host_name_is_ambiguous_for_every_command(harness):
         assert result.code == code, result
         for text in (Failure.AMBIGUOUS_MEMBER, f"m3.etcd.example ({member_id})", "may be gone already"):
             assert text in result.stdout, result
+    reported = run_ansible_module(harness, monkeypatch, cluster=cluster.name, name="m3", state="absent")
+    assert Failure.AMBIGUOUS_MEMBER in reported
     assert retire(cluster, "m3.other.example") == (0, [])
     assert cluster.counts()[2] == 0
 

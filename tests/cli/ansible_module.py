@@ -1,0 +1,29 @@
+"""Runs the Ansible module without Ansible."""
+
+from __future__ import annotations
+
+import importlib.util
+import sys
+from pathlib import Path
+from unittest.mock import Mock
+
+import pytest
+
+MODULE = Path(__file__).parents[2] / "deploy/provisioning/ansible/plugins/modules/member.py"
+
+
+def run_ansible_module(harness, monkeypatch, **params):
+    """Run the module with the real CLI and a stand-in for Ansible, expect it to fail, and return its report."""
+
+    def run_command(args):
+        result = harness.run(*args[1:])
+        return result.code, result.stdout, result.stderr
+
+    module = Mock(check_mode=False, run_command=run_command, **{"fail_json.side_effect": SystemExit})
+    monkeypatch.setitem(sys.modules, "ansible.module_utils.basic", Mock(AnsibleModule=Mock(return_value=module)))
+    spec = importlib.util.spec_from_file_location("member", MODULE)
+    spec.loader.exec_module(member := importlib.util.module_from_spec(spec))
+    module.params = {key: option.get("default") for key, option in member.ARGUMENT_SPEC.items()} | params
+    with pytest.raises(SystemExit):
+        member.main()
+    return str(module.mock_calls)
