@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import re
 import shutil
 import subprocess
@@ -115,6 +116,7 @@ def applying_its_log(cluster: Cluster, member: LocalMember) -> Iterator[None]:
     """
     cluster.single_use = True
     member_id, others = cluster.id_of(member), [m for m in cluster.members if m is not member and m.process]
+    _commit_bootstrap_entries(cluster, member)
     member.kill()
     with closing(cluster.client(cluster.leader())) as client:
         client.lease(60).revoke()
@@ -135,3 +137,20 @@ def applying_its_log(cluster: Cluster, member: LocalMember) -> Iterator[None]:
         eventually(has_whole_log, f"{member.name} to receive the log")
         yield
     member.wait_until_serving()
+
+
+def _commit_bootstrap_entries(cluster: Cluster, member: LocalMember) -> None:
+    """
+    Wait until the member's database has the entries that follow a bootstrap: member attributes and the cluster version.
+
+    etcd applies those under a lock that its raft loop needs as well (`RaftCluster.IsIDRemoved`). If one of them had to
+    wait for a held commit, the member would stop acknowledging entries.
+    """
+
+    def has_cluster_version() -> bool:
+        versions = json.loads(loopback.get(f"{member.client_url}/version", timeout=3))
+        return versions["etcdcluster"].split(".")[:2] == versions["etcdserver"].split(".")[:2]
+
+    eventually(has_cluster_version, f"{member.name} to learn the cluster version")
+    with closing(cluster.client(member)) as client:
+        client.lease(60).revoke()  # the member responds once it has applied and committed everything up to here
