@@ -35,8 +35,11 @@ class Latency:
 
     async def _serve(self, server: asyncio.Server) -> None:
         await self._stop.wait()
+        # A connection that has just been accepted has no relay task yet, and asyncio leaks it if the server closes now.
+        self._loop.remove_reader(server.sockets[0])
+        while tasks := asyncio.all_tasks() - {asyncio.current_task()}:
+            await asyncio.gather(*tasks)
         server.close()
-        await asyncio.gather(*asyncio.all_tasks() - {asyncio.current_task()})
 
     async def _relay(self, upstream: int, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         await asyncio.sleep(self.round_trip)
