@@ -71,6 +71,7 @@ def test_name_whose_first_address_drops_packets_is_reachable(tls, monkeypatch):
 
 def test_peer_certificate_is_read_hourly_and_before_a_warning(secure, monkeypatch):
     """A peer port logs every handshake without a peer certificate. Nothing else appears in the log."""
+    monkeypatch.setattr(client_module, "CONNECT_DEADLINE", 30)  # a handshake that times out would change the count
     secure.start()
     etcd, log = EtcdClient(secure.access), secure.members[-1].directory / "etcd.log"
     peer_urls, offset = [secure.members[-1].peer_url], len(log.read_text())
