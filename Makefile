@@ -111,9 +111,12 @@ reference: $(UV)
 	PYTHONPATH=tests $(RUN) python tests/tools/write_reference.py --force-help
 	PYTHONPATH=tests $(RUN) python tests/tools/write_reference.py
 
-# Measure the duration, requests and connections of a join. Run this after adding a status check or a request.
+# Measure what clients see during a replacement (which redraws docs/write-latency.png), the delay that an outdated
+# endpoint causes, and the cost of a join. Run this after adding a status check or a request. SECTIONS, RUNS and ROWS
+# are described in tests/tools/bench/__main__.py.
 bench: $(UV)
-	PYTHONPATH=tests $(RUN) python tests/tools/bench.py
+	@PYTHONPATH=tests $(RUN) --with matplotlib==3.11.2 python -m tools.bench \
+		$(if $(SECTIONS),--sections $(SECTIONS)) $(if $(RUNS),--runs $(RUNS)) $(if $(ROWS),--rows '$(ROWS)')
 
 # Measure the resource usage of waiting joins: JOINS on separate clusters, and QUEUED joins on a single cluster.
 # Then measure the duration of `memberflow status` with 100 clusters.
@@ -131,8 +134,8 @@ chaos: $(UV)
 	@PYTHONPATH=tests $(RUN) python -m tools.chaos --seed $(SEED) --changes $(CHANGES)
 
 # Freeze members while a request is in their socket buffer. Runs each scenario RUNS times and prints a results table.
-RUNS ?= 20
 FROZEN ?= .frozen.xml
+frozen: RUNS ?= 20
 frozen: $(UV)
 	RUNS=$(RUNS) $(RUN) pytest -n $(N) --junitxml $(FROZEN) tests/cluster/test_frozen_recipients.py; \
 		code=$$?; PYTHONPATH=tests $(RUN) python -m tools.frozen_table $(FROZEN); exit $$code

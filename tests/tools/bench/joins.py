@@ -1,53 +1,42 @@
 """
-Benchmark joins on real etcd and Temporal against a baseline.
+Measures the cost of a join against a baseline.
 
 The baseline is a naive client that adds a learner, starts it, and sends MemberPromote every 100 ms. An observer polls
 the new member and the voters every few milliseconds, bypassing the relays, so that both are timed in the same way. Each
 memberflow run uses a new worker, so that its connections are counted too.
-
-`make bench` prints the results as Markdown tables. `RUNS=9` sets the number of runs per row, and `ROWS` selects rows.
 """
 
 from __future__ import annotations
 
 import asyncio
-import os
-import platform
-import statistics
-import tempfile
 import time
 from collections import Counter
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from pathlib import Path
 from threading import Thread
 
 import grpc
 
-from memberflow.cli.terminal import print_stderr
 from memberflow.client.connect import workflow_pollers
 from memberflow.client.start import start
 from memberflow.etcd.connection import etcd3
 from memberflow.etcd.stubs import rpc_pb2
 from memberflow.local.etcd_cluster import LocalMember
-from memberflow.local.programs import ETCD, find_program
 from memberflow.payloads.queues import TASK_QUEUE
 from memberflow.payloads.requests import JoinRequest
-from memberflow.settings import Settings, quiet_runtime
+from memberflow.settings import Settings
 from support.fake_etcd.scenarios import wait_for_member_env
 from support.harness.core import Cluster, Harness
-from support.harness.dev_server import DevServer
 from support.harness.naive_client import naive_join
 from support.harness.relay import Fault, FaultKind
+from tools.bench.tables import print_table, summarize
 
-RUNS = int(os.environ.get("RUNS", "5"))
-# A semicolon-separated list of substrings. Only the rows whose name contains one of them are measured.
-ROW_FILTERS = os.environ.get("ROWS", "").split(";")
 # gRPC options with which the observer notices within milliseconds that a member has started.
 FAST_RECONNECT = {"grpc.initial_reconnect_backoff_ms": 10, "grpc.max_reconnect_backoff_ms": 10}.items()
 # "result" is the moment at which the client receives the outcome of the join.
 DURATION_COLUMNS = ("start → serving", "serving → voter", "start → voter", "start → result", "response lost → result")
-COUNT_COLUMNS = ("adds", "promotes", "all requests", "failed RPCs", "connections", "history events")
+COUNT_COLUMNS = ("adds sent", "promotions sent", "all requests", "failed RPCs", "connections", "history events")
+SUMMARY_COLUMNS = ("start → voter", "promotions sent", "all requests", "connections")
 
 #: The monotonic time of each named event in a run.
 Timestamps = dict[str, float]
@@ -141,6 +130,8 @@ class Case:
     start_delay: float = 0.0
     #: Whether the naive client performs the join instead of memberflow.
     baseline: bool = False
+    #: Whether the row is measured only if it is selected.
+    optional: bool = False
 
 
 def lose_promote_response(kind: FaultKind) -> FaultInjector:
@@ -164,15 +155,15 @@ CASES = (
     Case("baseline, empty cluster", baseline=True),
     Case("join, empty cluster"),
     Case("join, promote response lost", lose_promote_response("lose")),
-    Case("join, UNAVAILABLE after promote", lose_promote_response("unavailable")),
+    Case("join, UNAVAILABLE after promote", lose_promote_response("unavailable"), optional=True),
     Case("join, leader killed during promote", kill_leader_on_promote),
-    Case("baseline, index 200", keys=200, baseline=True),
-    Case("join, index 200", keys=200),
-    Case("join, index 200, promote response lost", lose_promote_response("lose"), keys=200),
-    Case("join, member starts after a minute", keys=200, start_delay=60.0),
+    Case("baseline, index 200", keys=200, baseline=True, optional=True),
+    Case("join, index 200", keys=200, optional=True),
+    Case("join, index 200, promote response lost", lose_promote_response("lose"), keys=200, optional=True),
+    Case("join, member starts after a minute", keys=200, start_delay=60.0, optional=True),
     Case("baseline, 100 MB", megabytes=100, baseline=True),
     Case("join, 100 MB", megabytes=100),
-    Case("baseline, 300,000 keys", keys=300_000, baseline=True),
+    Case("baseline, 300,000 keys", keys=300_000, baseline=True, optional=True),
     Case("join, 300,000 keys", keys=300_000),
 )
 
@@ -260,46 +251,25 @@ def compute_durations(new: LocalMember, observer: Observer, timestamps: Timestam
     return durations
 
 
-def summarize(values: list[float], template: str = "{:.2f}") -> str:
-    """Format the values as `median (min to max)`."""
-    if not values:
-        return "-"
-    median, low, high = (template.format(v) for v in (statistics.median(values), min(values), max(values)))
-    return median if low == high else f"{median} ({low} to {high})"
+def summarize_runs(runs: list[Measurement]) -> dict[str, str]:
+    """Return the cells of a row, by column. Each method has a column with its number of requests."""
+    cells = {c: summarize([run.durations[c] for run in runs if c in run.durations]) for c in DURATION_COLUMNS}
+    for column, counts in zip(COUNT_COLUMNS, zip(*(run.counts for run in runs), strict=True), strict=True):
+        cells[column] = summarize(counts, "{:.0f}")
+    for method in {method for run in runs for method in run.requests}:
+        cells[method] = summarize([run.requests[method] for run in runs], "{:.0f}")
+    return cells
 
 
-def format_row(case: Case, runs: list[Measurement]) -> str:
-    durations = (summarize([run.durations[c] for run in runs if c in run.durations]) for c in DURATION_COLUMNS)
-    counts = (summarize(list(column), "{:.0f}") for column in zip(*(run.counts for run in runs), strict=True))
-    return "| " + " | ".join((case.name, *durations, *counts)) + " |"
-
-
-def format_request_table(results: dict[Case, list[Measurement]]) -> list[str]:
-    """Return the lines of a table with the number of requests per run, by method."""
-    methods = sorted({method for runs in results.values() for run in runs for method in run.requests})
-    rows = [
-        [case.name, *(summarize([run.requests[method] for run in runs], "{:.0f}") for method in methods)]
-        for case, runs in results.items()
-    ]
-    return ["| " + " | ".join(cells) + " |" for cells in (["", *methods], ["---"] * (len(methods) + 1), *rows)]
-
-
-async def main() -> None:
-    server = DevServer(Path(tempfile.mkdtemp(prefix="memberflow-bench-")))
-    await server.start(quiet_runtime())
-    harness = Harness(server.directory, find_program(ETCD, print_stderr), server)
-    try:
-        cases = [case for case in CASES if any(substring in case.name for substring in ROW_FILTERS)]
-        results = {case: [await measure(harness, case) for _ in range(RUNS)] for case in cases}
-    finally:
-        harness.close()
-        await server.stop()
-    headings = ("", *DURATION_COLUMNS, *COUNT_COLUMNS)
-    machine = f"{os.cpu_count()} cores, {platform.machine()}"
-    print(f"Median (min to max) of {RUNS} runs, durations in seconds; {machine}\n")
-    print("| " + " | ".join(headings) + " |", "|" + "---|" * len(headings), sep="\n")
-    print(*(format_row(case, runs) for case, runs in results.items()), "", *format_request_table(results), sep="\n")
-
-
-if __name__ == "__main__":
-    asyncio.run(main())
+async def compare_joins(harness: Harness, runs: int, row_filters: list[str]) -> None:
+    """Measure and print the rows whose name contains one of `row_filters`, or else those that are not optional."""
+    cases = [c for c in CASES if (any(text in c.name for text in row_filters) if row_filters else not c.optional)]
+    rows = {case.name: summarize_runs([await measure(harness, case) for _ in range(runs)]) for case in cases}
+    columns = (*DURATION_COLUMNS, *COUNT_COLUMNS)
+    for title, headings in (
+        (f"The cost of a join ({runs} runs)", SUMMARY_COLUMNS),
+        ("Details", [column for column in columns if column not in SUMMARY_COLUMNS]),
+        ("Requests by method", sorted({column for cells in rows.values() for column in cells} - {*columns})),
+    ):
+        body = ((name, *(cells.get(column, "0") for column in headings)) for name, cells in rows.items())
+        print_table(title, ("", *headings), body)
