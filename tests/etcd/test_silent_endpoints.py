@@ -14,6 +14,7 @@ from memberflow.etcd.client import EtcdClient
 from memberflow.etcd.stubs import rpc_pb2
 from memberflow.membership.etcd import ConnectionConfig
 from memberflow.membership.reasons.errors import WrongCluster
+from support.harness.command import eventually
 
 CLUSTER_ID = 0xC0FFEE
 # Longer than the grace period of a first check, and shorter than a request's timeout.
@@ -85,14 +86,21 @@ def test_slow_endpoint_of_another_cluster_is_waited_for_while_cluster_id_is_unkn
         EtcdClient(ConnectionConfig((near.url, far.url))).check_status()
 
 
-def test_endpoint_of_another_cluster_is_waited_for_once_it_has_been_seen(servers):
-    """If a name has been repointed, every check has to see that, and not only those that happen to be slow."""
-    old, repointed = servers(member(0xA)), servers(member(0xB, delay=SLOW, cluster_id=0xBAD))
-    etcd = EtcdClient(ConnectionConfig((old.url, repointed.url)), "c0ffee")
-    etcd.check_status(all_endpoints=True)
-    started = time.monotonic()
+def test_endpoint_that_responds_late_is_waited_for_from_then_on(servers):
+    """After a recovery with --force-new-cluster, the other members have come back with their old data."""
+    forced, returned = servers(member(0xD)), servers(member(0xA, 0xB, delay=SLOW))
+    etcd = EtcdClient(ConnectionConfig((forced.url, returned.url), cluster_id="c0ffee"))
+    eventually(lambda: etcd.check_status().list_conflicts, "a check to report the other member list", 20)
+
+
+def test_client_finds_the_voters_that_a_change_has_added(servers):
+    """The clusters file has only the endpoint of a member that has been replaced."""
+    old, new = member(0xA), servers(member(0xB))
+    etcd = EtcdClient(ConnectionConfig((old.url,)))
     etcd.check_status()
-    assert time.monotonic() - started >= SLOW
+    old.close()
+    etcd.pinned_to("c0ffee", [new.url]).check_status()
+    assert [m.id for m in etcd.members()] == ["b"]
 
 
 def test_quickest_endpoint_does_not_hide_another_cluster_with_the_same_id(servers, monkeypatch):
