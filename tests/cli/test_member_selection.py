@@ -5,7 +5,7 @@ from __future__ import annotations
 from ansible_module import run_ansible_module
 
 from memberflow.membership.reasons.failures import Failure
-from support.harness.core import LOOSE, follower
+from support.harness.core import LOOSE, eventually, follower
 
 MACHINE_ID = "3d8d9e5f7a2c41"
 UNUSED_URL = "http://127.0.0.1:9"
@@ -100,3 +100,6 @@ def test_machine_is_not_retired_while_it_is_joining_under_its_full_host_name(har
     cluster.join(cluster.new_member("m3.etcd.example")).member_env()
     assert retire(cluster, "m3", "0s") == (5, Failure.BEING_JOINED)
     assert retire(cluster, "m4", "0s") == (0, [])
+    queued = cluster.workflow_id(cluster.join(cluster.new_member("m4.etcd.example")).new)
+    eventually(lambda: queued in harness.executions.running(cluster.name), "visibility to list the queued join")
+    assert retire(cluster, "m4", "0s") == (5, Failure.BEING_JOINED)
