@@ -147,6 +147,8 @@ def test_removal_on_record_rules_out_only_the_voters_that_outlasted_it():
     assert rerun(status, request, GONE, status.voter_urls) == ABSENT
     assert rerun(status, request, GONE, status.without(A).voter_urls) == Failure.AMBIGUOUS_MEMBER, "it has joined since"
     assert rerun(status, request, A, status.voter_urls) == Failure.AMBIGUOUS_MEMBER, "it has only been renamed"
+    alike = replace(status, members=tuple(replace(m, client_urls=("http://0.0.0.0:2379",)) for m in status.members))
+    assert rerun(alike, request, GONE, alike.voter_urls) == Failure.AMBIGUOUS_MEMBER, "its URL does not identify it"
 
 
 @pytest.mark.parametrize("retiring", [False, True])
