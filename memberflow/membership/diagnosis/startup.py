@@ -39,7 +39,7 @@ def diagnose_not_started(
     variables = describe_variables(context.cluster, context.name)
     config_file = (
         "If etcd reads a --config-file, it ignores the variables: put the output of "
-        f"`memberflow env {context.cluster} {context.name} -o yaml` into that file"
+        f"`memberflow env {context.cluster} {context.name} -o yaml` into that file, in place of the same keys"
     )
     start_afresh = f"empty its data directory and restart it with {variables}\n{config_file}"
     check_connection = "check that the voters can reach this URL and trust its certificate"
@@ -73,7 +73,7 @@ def _advice_on_exit(status: ClusterStatus, context: StepContext) -> Iterator[str
         yield "If it exits, check its log: a common cause is a peer certificate that the voters reject"
     # The CLI names the env file in place of `describe_variables`, but that file may be the outdated one.
     command = f"`memberflow env {context.cluster} {context.name}`"
-    yield f"If it exits, the member list may have changed: get the current variables with {command}, and start it again"
+    yield f"etcd exits if the member list has changed: get the current variables with {command}, and start it again"
     # The voter may have recovered since it served its list, so this advice cannot wait for evidence of a stall.
     unequal = 'If it still exits with "member count is unequal"'
     if (source := member_list_source(status)) and source.id not in status.readers:
