@@ -72,8 +72,12 @@ class ClusterInUse:
         (folder / "password").chmod(0o600)
         self._members: list[MachineMember] = []
         self.voters = [self.new_member() for _ in range(3)]
-        # These are the settings in the clusters file, whose endpoints are never updated.
-        endpoints, identity = tuple(member.client_url for member in self.voters), folder / "client.pem"
+        # These are the settings in the clusters file, whose endpoints are never updated. The last one is of a machine
+        # that the worker has never reached. gRPC would fail at once on a connection that it knows to be broken.
+        long_gone = self._network.new_machine()
+        long_gone.go_silent()
+        endpoints = (*(member.client_url for member in self.voters), f"https://{long_gone.address}:2379")
+        identity = folder / "client.pem"
         self._access = ConnectionConfig(endpoints, folder / "ca.crt", identity, identity, "root", folder / "password")
 
     def _issue(self, file: Path, identity: str) -> None:

@@ -149,7 +149,7 @@ def test_replace_a_healthy_leader(operator, cluster, client, harness):
     cluster.terminate(old)
     operator.assert_saw_only(*NEW_MEMBER, *WATCHER_ON_OLD_MEMBER, *OUTDATED_ENDPOINTS)
     client.assert_nothing_lost()
-    # Each of these stages runs a status check, which must not wait for the machines of the earlier jobs.
+    # Each of these stages runs a status check, which must not wait for the machines that are gone.
     seconds = harness.run("watch", NAME, new.name, "--json").json["seconds"]
     assert min(seconds[stage] for stage in ("preflight", "add", "promote", "move-leader")) < CONNECT_TIMEOUT, seconds
 
