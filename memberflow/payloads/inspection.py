@@ -8,6 +8,7 @@ from memberflow.membership.config.policy import Policy
 from memberflow.membership.model.failure_tolerance import failure_tolerance
 from memberflow.membership.model.status import ClusterStatus
 from memberflow.membership.model.versions import parse_version
+from memberflow.membership.reasons.codes import Code
 from memberflow.membership.reasons.reason import Reason
 from memberflow.payloads.lock import LockState
 
@@ -20,10 +21,16 @@ class Inspection:
     status: ClusterStatus
     #: None if the worker could not read it from Temporal.
     lock: LockState | None
-    #: Everything that `status` and `doctor` report about the cluster.
+    #: All warnings about the cluster.
     warnings: tuple[Reason, ...] = ()
     #: The first of `warnings` for which every change would be refused, if any.
     refusal: Reason | None = None
+
+    @property
+    def status_warnings(self) -> list[Reason]:
+        """The warnings that `status` and `setup` show."""
+        # A firewall before the peer ports is good practice, so only `ok-to-stop` and `doctor` mention it.
+        return [warning for warning in self.warnings if warning.code != Code.PEER_CERTIFICATE_UNREADABLE]
 
 
 @dataclass(frozen=True)
