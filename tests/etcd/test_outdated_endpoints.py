@@ -17,7 +17,7 @@ from memberflow.membership.reasons.errors import WrongCluster
 from support.harness.command import eventually
 
 CLUSTER_ID = 0xC0FFEE
-# Longer than the grace period of a first check, and shorter than a request's timeout.
+# Much longer than a check of the quick endpoints takes, and shorter than a request's timeout.
 SLOW = 1.0
 
 
@@ -41,25 +41,27 @@ def member(member_id: int, *member_ids: int, delay: float = 0.0, cluster_id: int
     return StubMember(respond)
 
 
-@pytest.mark.parametrize("known_from", ["the clusters file", "a change", "an earlier check"])
-def test_check_does_not_wait_for_silent_endpoint_once_cluster_id_is_known(servers, monkeypatch, known_from):
-    is_silent, release = Event(), Event()
+@pytest.mark.parametrize("checked_by", ["the same client", "the client of another change"])
+def test_check_does_not_wait_for_outdated_endpoint_once_the_worker_has_seen_the_cluster(
+    servers, monkeypatch, checked_by
+):
+    is_gone, release = Event(), Event()
 
-    def hang_if_silent(*_: str) -> str:
-        if is_silent.is_set():
+    def hang_if_gone(*_: str) -> str:
+        if is_gone.is_set():
             release.wait(30)
         return "not here"
 
-    voter, gone = servers(member(0xA)), servers(StubMember(hang_if_silent))
+    voter, gone = servers(member(0xA)), servers(StubMember(hang_if_gone))
     monkeypatch.setattr(status_check, "REQUEST_TIMEOUT", 30)
     monkeypatch.setattr(status_check, "STATUS_CHECK_DEADLINE", 60)
-    configured_id = "c0ffee" if known_from == "the clusters file" else ""
-    etcd = EtcdClient(ConnectionConfig((gone.url, voter.url), cluster_id=configured_id))
-    if known_from == "a change":
-        etcd = etcd.pinned_to("c0ffee")
-    elif known_from == "an earlier check":
+    etcd = EtcdClient(ConnectionConfig((gone.url, voter.url)))
+    if checked_by == "the same client":
         etcd.check_status()
-    is_silent.set()
+    else:
+        etcd.pinned_to("c0ffee").check_status()
+        etcd = etcd.pinned_to("c0ffee")
+    is_gone.set()
     started = time.monotonic()
     status = etcd.check_status()
     elapsed = time.monotonic() - started
@@ -67,17 +69,24 @@ def test_check_does_not_wait_for_silent_endpoint_once_cluster_id_is_known(server
     assert (list(status.statuses), elapsed < 15) == (["a"], True)
 
 
+def after_first_check(quick: StubMember, slow: StubMember) -> EtcdClient:
+    """Return a client that has seen the cluster, but has had no response from the `slow` endpoint."""
+    etcd = EtcdClient(ConnectionConfig((quick.url, slow.url), cluster_id="c0ffee"))
+    etcd.check_status(avoid=[slow.url])
+    return etcd
+
+
 def test_slow_endpoint_is_waited_for_if_it_is_the_only_way_to_a_member(servers):
     near, far = servers(member(0xA, 0xB)), servers(member(0xB, 0xA, delay=SLOW))
-    status = EtcdClient(ConnectionConfig((near.url, far.url), cluster_id="c0ffee")).check_status()
+    status = after_first_check(near, far).check_status()
     assert (list(status.statuses), status.readers) == (["a", "b"], ("a", "b"))
 
 
 def test_slow_second_endpoint_of_a_member_is_found_by_a_check_of_all_endpoints(servers):
     """Otherwise, `status` would call it outdated."""
     near, far = servers(member(0xA)), servers(member(0xA, delay=SLOW))
-    etcd = EtcdClient(ConnectionConfig((near.url, far.url), cluster_id="c0ffee"))
-    assert set(etcd.check_status(all_endpoints=True).statuses["a"].urls) == {near.url, far.url}
+    status = after_first_check(near, far).check_status(all_endpoints=True)
+    assert set(status.statuses["a"].urls) == {near.url, far.url}
 
 
 def test_slow_endpoint_of_another_cluster_is_waited_for_while_cluster_id_is_unknown(servers):
@@ -89,7 +98,7 @@ def test_slow_endpoint_of_another_cluster_is_waited_for_while_cluster_id_is_unkn
 def test_endpoint_that_responds_late_is_waited_for_from_then_on(servers):
     """After a recovery with --force-new-cluster, the other members have come back with their old data."""
     forced, returned = servers(member(0xD)), servers(member(0xA, 0xB, delay=SLOW))
-    etcd = EtcdClient(ConnectionConfig((forced.url, returned.url), cluster_id="c0ffee"))
+    etcd = after_first_check(forced, returned)
     eventually(lambda: etcd.check_status().list_conflicts, "a check to report the other member list", 20)
 
 
@@ -103,9 +112,11 @@ def test_client_finds_the_voters_that_a_change_has_added(servers):
     assert [m.id for m in etcd.members()] == ["b"]
 
 
-def test_quickest_endpoint_does_not_hide_another_cluster_with_the_same_id(servers, monkeypatch):
-    monkeypatch.setattr(status_check, "OPTIONAL_URL_GRACE_PERIOD", 10 * SLOW)
+@pytest.mark.parametrize("known_from", ["the clusters file", "a change"])
+def test_first_check_waits_for_every_endpoint_although_cluster_id_is_known(servers, known_from):
+    """The quickest endpoint is a member that was restarted with --force-new-cluster, and so has the same ID."""
     forced = servers(member(0xD))
     real = [servers(member(i, *{0xA, 0xB} - {i}, delay=SLOW)) for i in (0xA, 0xB)]
-    etcd = EtcdClient(ConnectionConfig((forced.url, *(m.url for m in real)), cluster_id="c0ffee"))
-    assert etcd.check_status().list_conflicts
+    endpoints = (forced.url, *(m.url for m in real))
+    etcd = EtcdClient(ConnectionConfig(endpoints, cluster_id="c0ffee" if known_from == "the clusters file" else ""))
+    assert etcd.pinned_to("c0ffee" if known_from == "a change" else "").check_status().list_conflicts
