@@ -117,18 +117,18 @@ def agree_on_cluster(responses: Mapping[str, Any], seeds: Collection[str], expec
     if expected and (not cluster_ids or int(expected, 16) in cluster_ids):
         return int(expected, 16)
     if expected:
-        error = WrongCluster(
-            "; ".join(
-                f"{url} belongs to cluster {cluster_by_url[url]:x}, not to cluster {expected}" for url in cluster_by_url
-            )
-        )
-        if len(cluster_ids) == 1:
-            setting = f'cluster_id = "{cluster_ids.pop():x}"'
-            error.hint = f"if the cluster was restored or rebuilt, set {setting} for it. Otherwise, {error.hint}"
-        raise error
+        raise wrong_cluster_error(cluster_by_url, int(expected, 16))
     if len(cluster_ids) > 1 and known not in cluster_ids:
         raise _mixed_clusters_error(cluster_by_url)
     return known if known in cluster_ids else next(iter(cluster_ids), 0)
+
+
+def wrong_cluster_error(cluster_by_url: Mapping[str, int], expected: int) -> WrongCluster:
+    """Return the error for URLs of which none belongs to the expected cluster."""
+    causes = (f"{url} belongs to cluster {i:x}, not to cluster {expected:x}" for url, i in cluster_by_url.items())
+    error, found = WrongCluster("; ".join(causes)), set(cluster_by_url.values())
+    error.found_id = hex_id(found.pop()) if len(found) == 1 else ""
+    return error
 
 
 def _mixed_clusters_error(cluster_by_url: Mapping[str, int]) -> WrongCluster:

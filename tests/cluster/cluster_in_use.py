@@ -61,7 +61,11 @@ class MachineMember(LocalMember):
 
 
 class ClusterInUse:
-    """Three voters at first. Whoever starts another appends it to `voters`, where the client finds its endpoints."""
+    """
+    Three voters at first. Whoever starts another appends it to `voters`, where the client finds its endpoints.
+
+    `other` is the only member of a second cluster with the same CA and password, at an address that `endpoints` lists.
+    """
 
     def __init__(self, folder: Path, binary: Path) -> None:
         self._folder, self._binary = folder, binary
@@ -72,11 +76,12 @@ class ClusterInUse:
         (folder / "password").chmod(0o600)
         self._members: list[MachineMember] = []
         self.voters = [self.new_member() for _ in range(3)]
+        self.other = self.new_member("staging")
         # These are the settings in the clusters file, whose endpoints are never updated. The last one is of a machine
         # that the worker has never reached. gRPC would fail at once on a connection that it knows to be broken.
         long_gone = self._network.new_machine()
         long_gone.go_silent()
-        endpoints = (*(member.client_url for member in self.voters), f"https://{long_gone.address}:2379")
+        endpoints = (*(member.client_url for member in (*self.voters, self.other)), f"https://{long_gone.address}:2379")
         identity = folder / "client.pem"
         self._access = ConnectionConfig(endpoints, folder / "ca.crt", identity, identity, "root", folder / "password")
 
@@ -84,9 +89,9 @@ class ClusterInUse:
         self._authority.issue_cert(identity).private_key_and_cert_chain_pem.write_to_path(file)
         file.chmod(0o600)
 
-    def new_member(self) -> MachineMember:
+    def new_member(self, name: str = "") -> MachineMember:
         """Prepare a new machine, without starting etcd."""
-        name = f"etcd-{next(self._numbers)}"
+        name = name or f"etcd-{next(self._numbers)}"
         member = MachineMember(name, self._binary, self._folder / name, machine=self._network.new_machine())
         member.directory.mkdir()
         self._issue(member.directory / "etcd.pem", member.machine.address)
@@ -94,19 +99,33 @@ class ClusterInUse:
         return member
 
     def start(self) -> None:
-        """Start the voters, store the data, and enable authentication with etcd's default (simple) tokens."""
-        initial_cluster = ",".join(f"{m.name}={m.peer_url}" for m in self.voters)
-        for member in self.voters:
+        """Start both clusters, store the data, and enable authentication with etcd's default (simple) tokens."""
+        self._bootstrap(self.voters, KEYS, VALUE_BYTES)
+        # A member rejects a simple token only once its log has reached the token's raft index. Until then, it hangs.
+        self._bootstrap([self.other], 10 * KEYS, 0)
+
+    def _bootstrap(self, members: list[MachineMember], keys: int, value_bytes: int) -> None:
+        initial_cluster = ",".join(f"{m.name}={m.peer_url}" for m in members)
+        for member in members:
             member.start({"ETCD_INITIAL_CLUSTER": initial_cluster, "ETCD_INITIAL_ADVERTISE_PEER_URLS": member.peer_url})
-        with self.channel(self.voters[0]) as channel:
+        with self.channel(members[0]) as channel:
             kv, auth = rpc_pb2_grpc.KVStub(channel), rpc_pb2_grpc.AuthStub(channel)
-            for number in range(KEYS):
-                request = rpc_pb2.PutRequest(key=b"data/%d" % number, value=bytes(VALUE_BYTES))
+            for number in range(keys):
+                request = rpc_pb2.PutRequest(key=b"data/%d" % number, value=bytes(value_bytes))
                 kv.Put(request, timeout=60, wait_for_ready=True)
             auth.UserAdd(rpc_pb2.AuthUserAddRequest(name="root", password=PASSWORD))
             auth.RoleAdd(rpc_pb2.AuthRoleAddRequest(name="root"))
             auth.UserGrantRole(rpc_pb2.AuthUserGrantRoleRequest(user="root", role="root"))
             auth.AuthEnable(rpc_pb2.AuthEnableRequest())
+
+    def assert_other_cluster_unchanged(self) -> None:
+        """Assert that it has received no membership request, not even one that a rollback has undone."""
+        page = http_get(self.other.client_url, "/metrics", tls_context(self._access), 20).body.decode()
+        requests = dict(re.findall(r'^grpc_server_started_total{grpc_method="(\w+)".*} (\S+)$', page, re.MULTILINE))
+        assert requests["Status"] != "0", "the worker has never tried that endpoint"
+        assert {requests.get(method, "0") for method in ("MemberAdd", "MemberPromote", "MemberRemove")} == {"0"}
+        members = EtcdClient(replace(self._access, endpoints=(self.other.client_url,))).members()
+        assert [member.name for member in members] == [self.other.name]
 
     def stop(self) -> None:
         kill_all(self._members)

@@ -93,8 +93,10 @@ class Operator:
         assert self._cluster.has_received_snapshot(new)
 
     def assert_saw_only(self, *expected: str) -> None:
-        """Assert that the cluster is healthy, and that all output is routine or matches one of these patterns."""
+        """Assert that only our cluster was dealt with, and is healthy. All output must be routine or `expected`."""
         assert "3/3 voters healthy, failure tolerance 1" in self.run("status").stdout
+        self._cluster.assert_other_cluster_unchanged()
+        assert self._cluster.other.name not in self._output
         output = "".join(f"{line.strip()}\n" for line in self._output.splitlines() if line)
         unexpected = re.sub(rf"^(?:{'|'.join((*expected, *ROUTINE))})\n", "", output, flags=re.MULTILINE)
         assert not unexpected, f"unexpected:\n{unexpected}\nin:\n{output}"
@@ -107,6 +109,10 @@ def cluster(shared_harness, etcd_binary, tmp_path_factory):
         cluster.start()
         shared_harness.more_tables = cluster.table(NAME)
         shared_harness.write_clusters_file()
+        # The entry has no `cluster_id`, so the worker must have seen the cluster before the address is reused.
+        cluster.other.machine.go_silent()
+        assert shared_harness.run("status", NAME).code == 0
+        cluster.other.machine.come_back()
         yield cluster
     finally:
         shared_harness.more_tables = ""

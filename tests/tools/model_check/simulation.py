@@ -7,7 +7,7 @@ A world as the real etcd client sees it: a simulated transport and a virtual clo
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Callable, Iterable
 from math import inf
 from typing import Any
 
@@ -87,9 +87,7 @@ class Simulation:
 
     # ---- The interface of RpcClient ----
 
-    def read(
-        self, urls: Iterable[str], method: str, request: Any, timeout: float, _: Collection[str] = ()
-    ) -> Responses:
+    def read(self, urls: Iterable[str], method: str, request: Any, timeout: float, _: object = None) -> Responses:
         def call(url: str) -> Any:
             response = self._exchange(url, method, timeout, lambda member: self._respond(member, method, request))
             return EtcdError(response, "simulated", endpoint=url) if isinstance(response, Kind) else response
