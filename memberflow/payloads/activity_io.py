@@ -69,6 +69,8 @@ class PreflightInput:
     successor: str | None = None
     #: The revision conflicts that earlier checks of this change have proven.
     revision_conflicts: tuple[tuple[str, str], ...] = ()
+    #: The `voters_before` of the previous preflight.
+    voters_before: int = 0
 
     @property
     def is_first(self) -> bool:
@@ -108,6 +110,8 @@ class PreflightResult:
     may_reorder: bool = False
     #: False if some checks could not run, as during an election. No request may be sent on such a preflight.
     is_conclusive: bool = False
+    #: The number of voters before this change, or an earlier run of it, promoted the new member.
+    voters_before: int = 0
 
     @property
     def is_voter(self) -> bool:

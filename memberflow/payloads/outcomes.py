@@ -29,7 +29,7 @@ OutcomeKind = Literal[
 #: The outcomes of a successful change.
 SUCCESSES = frozenset({"promoted", "already-voter", "removed", "already-removed", "replaced", "applied", "no-changes"})
 #: The fields that only later runs of a change read. The CLI and the reference omit them.
-INTERNAL_FIELDS = {"leaving"}
+INTERNAL_FIELDS = {"leaving", "voters_before"}
 
 
 class Outcome(BaseModel):
@@ -87,6 +87,8 @@ class Outcome(BaseModel):
     failure_tolerance: int | None = None
     #: Maps the old member's name or ID, as given in the request, to its member ID. Empty if no member is removed.
     leaving: dict[str, str] = {}
+    #: The number of voters before the new member was promoted. 0 if the change ended before its first status check.
+    voters_before: int = 0
     #: For an apply, a description of each completed change.
     changes: tuple[str, ...] = ()
 
