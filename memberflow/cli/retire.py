@@ -48,7 +48,8 @@ def retire(
     Remove the member of a machine that is going away, as soon as that is safe (experimental).
 
     A voter that has failed is removed at once, even if fewer than min_voters voters remain. Any other voter waits for
-    its successor. A name that is not in the cluster counts as removed, unless it is another form of a member's name.
+    its successor. A name that is not in the cluster counts as removed, unless it resembles a member's name or is
+    its address.
 
     Terminate the machine only after exit code 0, and run the command again once it is gone.
 

@@ -48,7 +48,18 @@ NAMES = [
     (MACHINE_ID.upper(), MACHINE_ID, "m4", AMBIGUOUS),
     (MACHINE_ID, f"{MACHINE_ID}.example", "m4", AMBIGUOUS),
     (B[:8], f"{B[:8]}.example", "m4", AMBIGUOUS),
+    # The host of a member's URL, and the name of a k3s node.
+    ("10.0.0.4", "m3", "m4", AMBIGUOUS),
+    ("10.0.0.4", "m3", "10.0.0.4", B),
+    ("cp-3", "cp-3-535ce28c", "m4", AMBIGUOUS),
+    ("CP-3.example", "cp-3-535ce28c", "m4", AMBIGUOUS),
+    ("cp-3-535ce28c", "cp-3", "m4", AMBIGUOUS),
+    ("cp-3", "cp-3", "cp-3-535ce28c", A),
     # Other machines.
+    ("10.0.0.44", "m3", "m4", ABSENT),
+    ("10.0.0", "m3", "m4", ABSENT),
+    ("cp", "cp-3-535ce28c", "cp-535ce28", ABSENT),
+    ("cp-3-00000000", "cp-3-535ce28c", "m4", ABSENT),
     ("m3.a.example", "m3.b.example", "m4", ABSENT),
     ("m3", "m30", "m33.example", ABSENT),
     ("m3", "m3-old", "old.m3", ABSENT),
@@ -149,6 +160,16 @@ def test_removal_on_record_rules_out_only_the_voters_that_outlasted_it():
     assert rerun(status, request, A, status.voter_urls) == Failure.AMBIGUOUS_MEMBER, "it has only been renamed"
     alike = replace(status, members=tuple(replace(m, client_urls=("http://0.0.0.0:2379",)) for m in status.members))
     assert rerun(alike, request, GONE, alike.voter_urls) == Failure.AMBIGUOUS_MEMBER, "its URL does not identify it"
+
+
+def test_successor_on_the_host_that_the_old_member_was_named_after_does_not_block_the_rerun():
+    request = replace_request("m3", "m4", "http://m3:2381")
+    unstarted = replace(voter(4), name="", peer_urls=request.peer_urls, client_urls=(), is_learner=True)
+    assert rerun(cluster(3, unstarted), request, GONE) == ABSENT
+    assert rerun(cluster(3, unstarted), removal("m3", ignore_missing=True)) == Failure.AMBIGUOUS_MEMBER
+    status = cluster(3, replace(voter(4), name="m4", client_urls=("http://M3.:2379",)))
+    assert rerun(status, removal("m3", ignore_missing=True)) == Failure.AMBIGUOUS_MEMBER
+    assert rerun(status, removal("m3", ignore_missing=True), GONE, status.voter_urls) == ABSENT
 
 
 @pytest.mark.parametrize("retiring", [False, True])

@@ -18,7 +18,7 @@ class Failure(StrEnum):
 
     #: The request cannot be parsed, or one of its fields is invalid.
     INVALID_REQUEST = "InvalidRequest"
-    #: The name or ID matches several members, or a member's name only in another case or as a short or full host name.
+    #: The name or ID matches several members, or is only another name or an address of a member's machine.
     AMBIGUOUS_MEMBER = "AmbiguousMember"
     #: No member has this name or ID, and no earlier run of the same command removed such a member.
     MEMBER_NOT_FOUND = "MemberNotFound"
