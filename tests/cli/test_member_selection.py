@@ -5,7 +5,7 @@ from __future__ import annotations
 from ansible_module import run_ansible_module
 
 from memberflow.membership.reasons.failures import Failure
-from support.harness.core import LOOSE, eventually, follower
+from support.harness.core import LOOSE, dead_follower, eventually, follower
 
 MACHINE_ID = "3d8d9e5f7a2c41"
 UNUSED_URL = "http://127.0.0.1:9"
@@ -65,6 +65,32 @@ def test_other_spelling_of_a_host_name_is_ambiguous_for_every_command(harness, m
     assert Failure.AMBIGUOUS_MEMBER in reported
     assert retire(cluster, "m3.other.example") == (0, [])
     assert cluster.counts()[2] == 0
+
+
+def test_address_and_k3s_node_name_are_ambiguous(harness):
+    cluster, [member_id] = cluster_with(harness, "cp-3-535ce28c")
+    for name in ("cp-3", "127.0.0.1"):
+        for command in (("retire", name, "--timeout", "0s"), ("remove", name, "--ignore-missing")):
+            result = run(cluster, *command)
+            assert (result.code, Failure.AMBIGUOUS_MEMBER in result.stdout) == (5, True), result
+            assert member_id in result.stdout, result
+    assert retire(cluster, "127.0.0.11") == retire(cluster, "cp-3-00000000") == (0, [])
+
+
+def test_machine_is_not_retired_while_its_join_waits_without_the_lock(harness):
+    """etcd adds no member while a voter is down, and the join has released the lock so that it can be replaced."""
+    cluster = harness.cluster(fresh=True)
+    dead_follower(cluster)
+    join = cluster.join(cluster.new_member_on("127.0.0.14", "m4.etcd.example"))
+
+    def has_released_lock():
+        status = run(cluster, "status").json
+        return [(change["stage"], change["lock"]) for change in status["changes"]] == [("add", "")]
+
+    eventually(has_released_lock, "the join to wait without the lock")
+    for name in ("m4", "127.0.0.14"):
+        assert retire(cluster, name, "0s") == (5, Failure.BEING_JOINED)
+    assert (retire(cluster, "m5", "0s"), join.command.is_running()) == ((0, []), True)
 
 
 def test_rerun_succeeds_beside_a_successor_with_the_full_host_name(harness):
