@@ -56,6 +56,7 @@ def test_cluster_commands_print_the_documented_fields(harness, dedicated, tmp_pa
     prod, full = dedicated.cluster, harness.cluster(1, stable=False)
     full.single_use = dedicated.real.single_use = True
     full.set_alarm(full.id_of(full.members[0]), "NOSPACE")
+    run("status CLUSTER", "status", prod, "--check", "--min-uptime", "0s", "--timeout", "1m")
     dedicated.write(prod, more=f"[clusters.{prod}.policy]\nmin_voters = 4")
     with dedicated.file.open("a") as file:
         for name, endpoints in {"full": full.endpoints(), "gone": ["http://127.0.0.1:9"]}.items():
@@ -68,7 +69,6 @@ def test_cluster_commands_print_the_documented_fields(harness, dedicated, tmp_pa
     run("Errors", "status", "nowhere")
     run("doctor", "doctor")
     run("status CLUSTER", "status", "full")
-    run("status CLUSTER", "status", prod, "--check", "--min-uptime", "0s", "--timeout", "1m")
     run("ok-to-stop", "ok-to-stop", prod, "etcd-1", "--min-uptime", "0s", "--timeout", "1m")
     run("--dry-run", *join, "--dry-run")
     run("--dry-run", "apply", prod, "--from", str(members), "--dry-run")

@@ -100,7 +100,7 @@ def test_join_beside_a_dead_voter_suggests_replacing_it(voters):
 
 def test_small_cluster_is_told_to_grow_not_to_lower_min_voters():
     [warning] = verdicts(check_voter_count(cluster(1), Policy(), "prod"))
-    assert warning.hint == "add a member: `memberflow join prod NAME --peer-url URL`"
+    assert re.fullmatch("set min_voters .*, add a member: `memberflow join prod NAME --peer-url URL`", warning.hint)
 
 
 def test_top_level_policy_table_names_the_right_one():

@@ -17,6 +17,8 @@ def find_health_problem(status: ClusterStatus, request: StopRequest) -> Reason |
     """
     Return None if every voter is shown to be healthy and connected, and no alarm blocks writes. Otherwise, say why not.
 
+    There must also be `min_voters` voters. Only the worker knows the policy, so that comes from the request's warnings.
+
     Learners do not matter. The request's `assume_connected` excuses the voters whose `/metrics` is unavailable. A voter
     must also have its `min_uptime`, if its uptime is known: one in a crash loop looks healthy between two crashes.
     """
@@ -33,5 +35,6 @@ def find_health_problem(status: ClusterStatus, request: StopRequest) -> Reason |
         message = f"cannot check the peer connectivity of {join_words(sorted(unknown))}: `/metrics` is unavailable"
         hint = "give the worker access to `/metrics`, or check the peer connections yourself and use --assume-connected"
         return Reason(message, hint, Code.PEER_CONNECTIVITY_UNKNOWN)
-    recent = recently_started(status, status.voters, request.min_uptime)
-    return wait_for_uptime(recent, request.min_uptime) if recent else None
+    if recent := recently_started(status, status.voters, request.min_uptime):
+        return wait_for_uptime(recent, request.min_uptime)
+    return next((warning for warning in request.warnings if warning.code == Code.BELOW_MIN_VOTERS), None)
