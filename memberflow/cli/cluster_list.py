@@ -20,6 +20,7 @@ from memberflow.cli.terminal import (
 from memberflow.client.changes import list_open_changes
 from memberflow.client.errors import summarize_rpc_error
 from memberflow.membership.reasons.codes import Code
+from memberflow.membership.reasons.failures import Failure
 from memberflow.payloads.ids import parse_change_id
 from memberflow.payloads.inspection import ClusterList, Reachability
 
@@ -53,9 +54,9 @@ def _to_json(entry: Reachability, changes: list[str]) -> dict[str, object]:
 
 
 def _severity(entry: Reachability) -> tuple[object, ...]:
-    """Sort clusters that do not serve first, then those that cannot be checked, then the degraded ones."""
+    """Sort first the clusters that do not serve or are the wrong one, then the unchecked, then the degraded ones."""
     if not (health := entry.health):
-        return (0 if entry.lacks_quorum else 1, -1, entry.cluster)
+        return (0 if _known_outage(entry) else 1, -1, entry.cluster)
     is_critical = (
         not entry.leader or health.rejects_writes or any(w.code == Code.VOTERS_DIVERGED for w in entry.warnings)
     )
@@ -66,9 +67,15 @@ def _severity(entry: Reachability) -> tuple[object, ...]:
     return (rank, health.failure_tolerance, entry.cluster)
 
 
+def _known_outage(entry: Reachability) -> str:
+    if entry.problem and entry.problem.code == Failure.WRONG_CLUSTER:
+        return "wrong cluster"
+    return "no quorum" if entry.lacks_quorum else ""
+
+
 def _health_cells(entry: Reachability) -> tuple[str, str, str]:
     if not (health := entry.health):
-        return ("no quorum" if entry.lacks_quorum else "unknown", "-", "-")
+        return (_known_outage(entry) or "unknown", "-", "-")
     versions = ", ".join(health.versions) or "-"
     if not entry.leader:
         return ("no leader", "-", versions)

@@ -11,8 +11,9 @@ from temporalio.service import RPCError
 
 from memberflow.cli.session import connect_with_worker
 from memberflow.cli.terminal import MAX_WAIT_WIDTH, print_hint, print_stderr
-from memberflow.client.errors import UNAVAILABLE, CommandError, to_command_error
+from memberflow.client.errors import REFUSED, UNAVAILABLE, CommandError, to_command_error
 from memberflow.membership.reasons.errors import ClusterUnreachable
+from memberflow.membership.reasons.failures import Failure
 from memberflow.settings import Settings
 
 #: The reason codes of a status check that fails because the cluster does not serve it.
@@ -35,6 +36,8 @@ async def wait_at_gate(check: Callable[[Client, Settings], Awaitable[CommandErro
             error = await check(*connection)
         except (CommandError, RPCError) as cause:
             error = to_command_error(cause)
+            if error.reason_code == Failure.WRONG_CLUSTER:
+                error.code = REFUSED
             if error.code != UNAVAILABLE and error.reason_code not in CLUSTER_UNAVAILABLE:
                 raise error from None
         if error is None:

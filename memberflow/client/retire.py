@@ -27,7 +27,7 @@ from memberflow.membership.reasons.commands import format_command
 from memberflow.membership.reasons.errors import UnknownCluster
 from memberflow.membership.reasons.failures import Failure
 from memberflow.membership.reasons.reason import Reason
-from memberflow.membership.rules.cluster import check_identity
+from memberflow.membership.rules.cluster import refuse_changed_id
 from memberflow.payloads.ids import change_id, describe_change, lock_id
 from memberflow.payloads.requests import RemoveRequest
 from memberflow.settings import Settings
@@ -79,7 +79,8 @@ class Retirement:
         if probed.status is None:
             raise CommandError(REFUSED, str(probed.problem), probed.problem.hint, probed.problem.code)
         plan = await fetch_change_plan(client, settings, self._request, self._revision_conflicts)
-        self._require_passed(check_identity(plan.status, self._cluster_id))
+        if refusal := refuse_changed_id(plan.status, self._cluster_id):
+            raise self._held_back(refusal)
         if plan.old_member and not any(check.verdict.code == Failure.WRONG_CLUSTER for check in plan.checks):
             self._cluster_id = plan.status.cluster_id
         if plan.status.health:

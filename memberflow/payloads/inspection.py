@@ -9,6 +9,7 @@ from memberflow.membership.model.failure_tolerance import failure_tolerance
 from memberflow.membership.model.status import ClusterStatus
 from memberflow.membership.model.versions import parse_version
 from memberflow.membership.reasons.codes import Code
+from memberflow.membership.reasons.failures import Failure
 from memberflow.membership.reasons.reason import Reason
 from memberflow.payloads.lock import LockState
 
@@ -25,6 +26,13 @@ class Inspection:
     warnings: tuple[Reason, ...] = ()
     #: The first of `warnings` for which every change would be refused, if any.
     refusal: Reason | None = None
+    #: Whether the worker's clusters file has a `cluster_id` for the cluster.
+    is_pinned: bool = False
+
+    @property
+    def is_other_cluster(self) -> bool:
+        """Whether `status` is that of another cluster than past changes were made to. `refusal` then says so."""
+        return self.refusal is not None and self.refusal.code == Failure.WRONG_CLUSTER
 
     @property
     def status_warnings(self) -> list[Reason]:

@@ -96,7 +96,7 @@ def test_changed_cluster_id_is_refused_until_configured(harness, other):
     plan = eventually(refused_plan, "the plan to report the wrong cluster")
     assert plan.code == 5, plan
     other_cluster_id = cluster_id_of(other)
-    assert f"cluster ID {other_cluster_id}" in harness.run("doctor", "--verbose").stdout
+    assert f'cluster_id = "{other_cluster_id}"' in harness.run("doctor").stdout
     cluster.access["cluster_id"] = other_cluster_id
     harness.write_clusters_file()
     eventually(lambda: refused_plan() is None, "the worker to accept the configured cluster ID")

@@ -15,6 +15,7 @@ from memberflow.membership.preflight.checks import run_preflight
 from memberflow.membership.preflight.facts import Facts, OtherChanges
 from memberflow.membership.reasons.codes import Code
 from memberflow.membership.reasons.failures import Failure
+from memberflow.membership.rules.cluster import refuse_changed_id
 
 JOIN = RequestedChange("join", (NEW_URL,), "etcd-9")
 REMOVE = RequestedChange("remove", old="etcd-3")
@@ -25,7 +26,7 @@ WITHOUT_PAGES = cluster(down=("3",), progress={}, statuses={i: member_status(i, 
 
 # The code that the preflight must report, and the status, the request and the other facts that lead to it.
 SITUATIONS = [
-    (Failure.WRONG_CLUSTER, cluster(), JOIN, {"recorded_cluster_id": "bad"}),
+    (Failure.WRONG_CLUSTER, cluster(), JOIN, {"identity_refusal": refuse_changed_id(cluster(), "bad")}),
     (Failure.NOT_ALLOWED, cluster(5), REMOVE, {"allow": Allow(operations=("join",))}),
     (Failure.BEING_JOINED, cluster(5), REMOVE, {"other_changes": OtherChanges(adding_old_member="etcd-3")}),
     (Failure.MEMBER_NOT_FOUND, cluster(2), REMOVE, {}),

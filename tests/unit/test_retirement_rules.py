@@ -17,6 +17,7 @@ from memberflow.membership.model.status import Alarm, State
 from memberflow.membership.model.verdicts import Ready
 from memberflow.membership.reasons.codes import Code
 from memberflow.membership.reasons.failures import Failure
+from memberflow.membership.rules.cluster import refuse_changed_id
 from memberflow.membership.rules.old_member import EarlierRuns, check_old_member
 from memberflow.membership.rules.refusals import refuse_without_good_majority
 from memberflow.membership.steps import REMOVE
@@ -129,7 +130,7 @@ def attempt(monkeypatch):
 
 async def test_absence_counts_only_in_a_cluster_that_is_known_to_be_good(attempt):
     assert await attempt(GONE) is None
-    assert await attempt(GONE, recorded_cluster_id="bad") == Failure.WRONG_CLUSTER
+    assert await attempt(GONE, identity_refusal=refuse_changed_id(GONE, "bad")) == Failure.WRONG_CLUSTER
     assert await attempt(replace(GONE, leader="")) == Code.NO_LEADER
     compared = cluster(2, revisions={"1": 9, "2": 5})
     assert await attempt(compared.with_conflicts([("2", "1")])) == Failure.DATA_DIVERGED

@@ -34,6 +34,7 @@ _IN_RUNBOOK = {
     Failure.MEMBER_STATE_UNKNOWN,
     Failure.SPLIT_VIEW,
     Failure.IN_DOUBT,
+    Failure.WRONG_CLUSTER,
 }
 
 
