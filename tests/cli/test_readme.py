@@ -66,6 +66,7 @@ def test_output_matches_readme(machine, cluster):
         **{f"https://10.0.0.1{number}:2379": m.client_url for number, m in enumerate(cluster.members, 1)},
         **{f"https://10.0.0.1{name[-1]}:2380": member.peer_url for name, member in new_members.items()},
         "d283f2918b8c5791": next(m.id for m in cluster.check_status().members if m.name == "etcd-3"),
+        "cdf818194e3a8c32": cluster.check_status().cluster_id,
         "/etc/memberflow/clusters.toml": machine.env["MEMBERFLOW_CLUSTERS"],
         "join.env": str(env_file),
     }

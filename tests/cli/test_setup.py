@@ -174,10 +174,11 @@ def test_password_file_of_another_entry_is_not_overwritten(tmp_path):
 
 
 def test_refresh_drops_removed_member_and_keeps_dead_one(harness):
-    """`doctor` proposes the same list. The rest of the file stays as it is."""
+    """`doctor` proposes the same list. A missing `cluster_id` is added, and the rest of the file stays as it is."""
     cluster, machine = harness.cluster(), Machine(harness)
     voters, removed = sorted(cluster.endpoints()), f"http://127.0.0.1:{free_port()}"
-    template = "# ours\n[clusters.prod]\nendpoints = {}  # by hand\n[clusters.prod.policy]\nmin_voters = 3\n"
+    template = "# ours\n[clusters.prod]\n{}endpoints = {}  # by hand\n[clusters.prod.policy]\nmin_voters = 3\n"
+    cluster_id = harness.run("status", cluster.name, "--json").json["status"]["cluster_id"]
     file = machine.state / "clusters.toml"
     machine.env["MEMBERFLOW_CLUSTERS"] = str(file)
     try:
@@ -185,7 +186,8 @@ def test_refresh_drops_removed_member_and_keeps_dead_one(harness):
             listed = [cluster.leader().advertised, removed]
             if is_one_down:
                 listed.append(dead_follower(cluster).advertised)
-            file.write_text(template.format(json.dumps(listed)))
+            recorded = f'cluster_id = "{cluster_id.upper() if is_one_down else cluster_id}"\n'
+            file.write_text(template.format(recorded if is_one_down else "", json.dumps(listed)))
             [hint] = [
                 c["hint"] for c in machine.run("doctor", "--json").json["checks"] if c["code"] == "EndpointsStale"
             ]
@@ -193,7 +195,8 @@ def test_refresh_drops_removed_member_and_keeps_dead_one(harness):
             result = machine.run("setup", "prod", "--refresh")
             endpoints = tomllib.loads(file.read_text())["clusters"]["prod"]["endpoints"]
             assert (result.code, sorted(endpoints)) == (0, voters), result
-            assert file.read_text() == template.format(json.dumps(endpoints))
+            assert file.read_text() == template.format(recorded, json.dumps(endpoints))
+            assert (f"Recorded its cluster ID, {cluster_id}." in result.stdout) is not is_one_down, result
     finally:
         machine.destroy()
 
@@ -212,3 +215,22 @@ def test_refresh_rewrites_only_the_endpoints(tmp_path, template):
     file.write_text(before := template.format("""[\n  "http://[::1]:1",  # it's [old]\n  'http://b:1',\n]"""))
     ClusterEntry(file, "prod", before, None).set_endpoints(("http://c:1",))
     assert file.read_text() == template.format('["http://c:1"]')
+
+
+@pytest.mark.parametrize(
+    ("before", "after"),
+    [
+        (
+            '[clusters.a]\nendpoints = []\n[clusters.prod]\n# endpoints = []\n  discovery_srv = "a.example"\n',
+            '[clusters.a]\nendpoints = []\n[clusters.prod]\n# endpoints = []\n  ID\n  discovery_srv = "a.example"\n',
+        ),
+        ('[clusters]\nprod = { "endpoints"=[] }\n', '[clusters]\nprod = { ID, "endpoints"=[] }\n'),
+        ('clusters."prod".endpoints = []\n', 'clusters."prod".ID\nclusters."prod".endpoints = []\n'),
+    ],
+    ids=["table", "inline table", "dotted key"],
+)
+def test_cluster_id_is_added_without_touching_anything_else(tmp_path, before, after):
+    file = tmp_path / "clusters.toml"
+    file.write_text(before)
+    ClusterEntry(file, "prod", before, None).add_cluster_id("c0ffee")
+    assert file.read_text() == after.replace("ID", 'cluster_id = "c0ffee"')

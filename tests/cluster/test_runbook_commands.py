@@ -185,7 +185,7 @@ def test_member_starts_with_output_of_env_command(harness, command):
 def test_cluster_recovers_from_last_surviving_voter(harness, tmp_path, has_password):
     """After the runbook's procedure, there is a backup, the data is intact and a new member can join."""
     cluster = harness.cluster(fresh=True)
-    cluster.single_use = True
+    harness.record_cluster_id(cluster)
     survivor, *others = cluster.members
     shell = etcdctl_shell(tmp_path, endpoints=",".join(member.client_url for member in cluster.members))
 
@@ -198,7 +198,8 @@ def test_cluster_recovers_from_last_surviving_voter(harness, tmp_path, has_passw
     new = cluster.new_member()
     if has_password:
         enable_auth(cluster)
-        cluster.access, cluster.extra_endpoints = credentials(tmp_path, "root", PASSWORD), [new.advertised]
+        cluster.access |= credentials(tmp_path, "root", PASSWORD)
+        cluster.extra_endpoints = [new.advertised]
         shell["ETCDCTL_USER"] = f"root:{PASSWORD}"
         harness.write_clusters_file()
     for member in others:

@@ -75,9 +75,8 @@ def test_snapshot_is_restored_beside_a_waiting_exec(host, harness):
     procedure = QUORUM_LOSS.partition("### No voter has its data")[2]
     move_aside, restore = re.findall(r"^ *```sh\n(.*?)^ *```", procedure, re.MULTILINE | re.DOTALL)
     cluster = harness.cluster(fresh=True)
-    cluster.single_use = True
+    harness.record_cluster_id(cluster)
     first, second, _ = cluster.members
-    cluster.access["cluster_id"] = harness.run("status", cluster.name, "--json").json["status"]["cluster_id"]
     etcdctl = (tool("etcdctl"), f"--endpoints={first.client_url}")
     assert host.run(*etcdctl, "put", "key", "saved").code == 0
     assert host.run(*etcdctl, "snapshot", "save", "etcd.db", cwd=host.directory).code == 0
@@ -94,7 +93,9 @@ def test_snapshot_is_restored_beside_a_waiting_exec(host, harness):
     new_id = re.search(r"of cluster (\w+)", first.process.log.read_text())[1]
     first.wait_until_serving()
 
-    logs(boot(cluster, second), f'set cluster_id = "{new_id}"')
+    status = harness.run("status", cluster.name)
+    assert (status.code, status.stderr.splitlines()[-1]) == (1, f'  cluster_id = "{new_id}"'), status
+    logs(boot(cluster, second), f'cluster_id = "{new_id}"')
     assert "(WrongCluster) (WrongCluster)" not in second.process.log.read_text()
     cluster.access["cluster_id"] = new_id
     harness.write_clusters_file()

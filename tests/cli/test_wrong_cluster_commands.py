@@ -1,0 +1,131 @@
+"""A name means one cluster: no command takes another cluster for the one that `setup` or past changes have seen."""
+
+from __future__ import annotations
+
+import json
+import re
+import tomllib
+
+import pytest
+from machine import Machine
+
+from memberflow.local.processes import free_port
+from support.harness.core import dead_follower
+from support.harness.relay import Relay
+
+GATES = (("ok-to-stop", "prod", "etcd-1", "--min-uptime", "0s"), ("status", "prod", "--check", "--min-uptime", "0s"))
+JOIN = ("join", "prod", "etcd-9", "--peer-url", "http://127.0.0.1:9")
+
+
+class Site:
+    """Two clusters with the same member names, and an address that leads to the first until it is reused."""
+
+    def __init__(self, harness) -> None:
+        self.own, self.other = harness.cluster(fresh=True, stable=False), harness.cluster(fresh=True, stable=False)
+        self.own.single_use = self.other.single_use = True
+        self.own_id, self.other_id = (
+            harness.run("status", cluster.name, "--json").json["status"]["cluster_id"]
+            for cluster in (self.own, self.other)
+        )
+        self.relay = Relay(free_port(), self.own.members[0].client_port)
+        self.relay.start()
+        self.address = f"http://127.0.0.1:{self.relay.port}"
+        self.machine = Machine(harness)
+        self.machine.write_clusters_file(f'endpoints = ["{self.address}"]')
+        self.file, self.run = self.machine.state / "clusters.toml", self.machine.run
+
+    def entry(self) -> dict:
+        return tomllib.loads(self.file.read_text())["clusters"]["prod"]
+
+    def record_a_change(self) -> None:
+        voter = self.own.members[0]
+        assert self.run("join", "prod", voter.name, "--peer-url", voter.peer_url).code == 0
+
+    def reuse_address(self) -> None:
+        """Give the address to the other cluster, and stop the dev server, whose worker knows the voters."""
+        self.relay.stop()
+        self.relay = Relay(self.relay.port, self.other.members[0].client_port)
+        self.relay.start()
+        assert self.run("down").code == 0
+
+    def assert_wrong_cluster(self, code: int, *command: str) -> None:
+        """Assert that the command exits with this code, and gives both explanations and the line for a restore."""
+        result = self.run(*command)
+        output = " ".join((result.stdout + result.stderr).split())
+        assert (result.code, "Next:" in output) == (code, True), result
+        for text in ("outdated endpoint", "restored", str(self.file), f'cluster_id = "{self.other_id}"'):
+            assert text in output, result
+        assert "WrongCluster" in self.run(*command, "--json").stdout, command
+
+
+@pytest.fixture
+def site(harness):
+    site = Site(harness)
+    yield site
+    site.machine.destroy()
+    site.relay.stop()
+
+
+def test_entry_from_setup_protects_a_cluster_without_past_changes(site):
+    site.file.unlink()
+    result = site.run("setup", "prod", "--endpoints", site.address)
+    assert (result.code, site.entry().get("cluster_id"), site.own_id in result.stdout) == (0, site.own_id, True), result
+    assert "another clusters file" not in result.stderr, result
+    entry = re.sub(r"endpoints = .*", f'endpoints = ["{site.address}"]', site.file.read_text())
+    site.file.write_text(entry := f'[clusters.gone]\nendpoints = ["http://127.0.0.1:9"]\n{entry}')
+    site.reuse_address()
+    for command in (("status", "prod"), ("doctor",), ("setup", "prod", "--refresh"), (*JOIN, "--dry-run")):
+        site.assert_wrong_cluster(1, *command)
+    for command in (*GATES, JOIN):
+        site.assert_wrong_cluster(5, *command)
+    rows = [re.split(" {2,}", row)[:2] for row in site.run("status").stdout.splitlines()[1:3]]
+    assert rows == [["prod", "wrong cluster"], ["gone", "unknown"]]
+    assert (site.file.read_text(), len(site.other.roles())) == (entry, 3)
+
+
+def test_past_changes_protect_an_entry_without_cluster_id(site):
+    site.record_a_change()
+    site.own.members[1].kill()
+    site.reuse_address()
+    for command in (*GATES, (*GATES[0], "--timeout", "10m"), ("remove", "prod", "etcd-1", "--dry-run")):
+        site.assert_wrong_cluster(5, *command)
+    for command in (("doctor",), ("setup", "prod", "--refresh")):
+        site.assert_wrong_cluster(1, *command)
+    site.assert_wrong_cluster(0, "status", "prod")
+    endpoints = site.run("status", "prod", "-o", "endpoints")
+    assert (endpoints.code, endpoints.stdout) == (1, ""), endpoints
+    [listed] = site.run("status", "--json").json["clusters"]
+    assert (listed["health"], listed["problem"]["code"]) == (None, "WrongCluster")
+    assert site.entry() == {"endpoints": [site.address]}
+
+    # A new entry for a rebuilt cluster is kept, so that the line in the hint can be added to it.
+    site.file.unlink()
+    result = site.run("setup", "prod", "--endpoints", site.address)
+    assert (result.code, site.entry()) == (1, {"endpoints": [site.address]}), result
+    site.file.write_text(site.file.read_text() + result.stderr.splitlines()[-1])
+    assert site.run("setup", "prod", "--refresh").code == 0
+    # The past changes no longer count, even when the rebuilt cluster is down.
+    for member in site.other.members:
+        member.kill()
+    assert site.run("status", "prod", "--json").json["reason_code"] == "ClusterUnreachable"
+
+
+def test_cluster_id_and_past_changes_lead_back_to_the_cluster(site):
+    site.record_a_change()
+    site.file.write_text(f'{site.file.read_text()}cluster_id = "{site.own_id}"\n')
+    dead = dead_follower(site.own)
+    site.reuse_address()
+    survivor = next(member for member in site.own.members if member is not dead)
+    result = site.run("ok-to-stop", "prod", survivor.name, "--min-uptime", "0s")
+    assert (result.code, f"{dead.name} is down" in result.stderr) == (5, True), result
+    assert site.run("setup", "prod", "--refresh").code == 0
+    assert set(site.entry()["endpoints"]) - {site.address} == set(site.own.endpoints())
+
+
+def test_setup_prints_the_line_for_a_worker_that_reads_another_file(harness, tmp_path):
+    cluster, file = harness.cluster(), tmp_path / "clusters.toml"
+    env = {**harness.env, "MEMBERFLOW_CLUSTERS": str(file)}
+    line = f"cluster_id = {json.dumps(harness.run('status', cluster.name, '--json').json['status']['cluster_id'])}"
+    for options in (("--endpoints", cluster.endpoints()[0]), ("--refresh",)):
+        result = harness.run("setup", cluster.name, *options, env=env)
+        assert (result.code, result.stderr.splitlines()[-1:]) == (0, [f"  {line}"]), result
