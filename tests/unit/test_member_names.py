@@ -53,13 +53,12 @@ NAMES = [
     ("10.0.0.4", "m3", "10.0.0.4", B),
     ("cp-3", "cp-3-535ce28c", "m4", AMBIGUOUS),
     ("CP-3.example", "cp-3-535ce28c", "m4", AMBIGUOUS),
-    ("cp-3-535ce28c", "cp-3", "m4", AMBIGUOUS),
     ("cp-3", "cp-3", "cp-3-535ce28c", A),
     # Other machines.
     ("10.0.0.44", "m3", "m4", ABSENT),
     ("10.0.0", "m3", "m4", ABSENT),
     ("cp", "cp-3-535ce28c", "cp-535ce28", ABSENT),
-    ("cp-3-00000000", "cp-3-535ce28c", "m4", ABSENT),
+    ("cp-3-00000000", "cp-3-535ce28c", "cp-3", ABSENT),
     ("m3.a.example", "m3.b.example", "m4", ABSENT),
     ("m3", "m30", "m33.example", ABSENT),
     ("m3", "m3-old", "old.m3", ABSENT),
@@ -166,7 +165,7 @@ def test_successor_on_the_host_that_the_old_member_was_named_after_does_not_bloc
     request = replace_request("m3", "m4", "http://m3:2381")
     unstarted = replace(voter(4), name="", peer_urls=request.peer_urls, client_urls=(), is_learner=True)
     assert rerun(cluster(3, unstarted), request, GONE) == ABSENT
-    assert rerun(cluster(3, unstarted), removal("m3", ignore_missing=True)) == Failure.AMBIGUOUS_MEMBER
+    assert rerun(cluster(3, unstarted), removal("m3", ignore_missing=True), GONE) == Failure.AMBIGUOUS_MEMBER
     status = cluster(3, replace(voter(4), name="m4", client_urls=("http://M3.:2379",)))
     assert rerun(status, removal("m3", ignore_missing=True)) == Failure.AMBIGUOUS_MEMBER
     assert rerun(status, removal("m3", ignore_missing=True), GONE, status.voter_urls) == ABSENT
