@@ -6,8 +6,10 @@ import json
 import re
 import tomllib
 
+import grpc
 import pytest
 from machine import Machine
+from rejecting_proxy import rejecting_proxy
 
 from memberflow.local.processes import free_port
 from support.harness.core import dead_follower
@@ -129,3 +131,13 @@ def test_setup_prints_the_line_for_a_worker_that_reads_another_file(harness, tmp
     for options in (("--endpoints", cluster.endpoints()[0]), ("--refresh",)):
         result = harness.run("setup", cluster.name, *options, env=env)
         assert (result.code, result.stderr.splitlines()[-1:]) == (0, [f"  {line}"]), result
+
+
+def test_setup_records_no_id_while_past_changes_cannot_be_listed(harness):
+    """That ID might contradict them, and would take precedence from then on."""
+    cluster = harness.cluster()
+    before = harness.clusters_file.read_text()
+    with rejecting_proxy(harness.server.address, ListWorkflowExecutions=grpc.StatusCode.UNAVAILABLE) as (address, _):
+        env = {**harness.env, "TEMPORAL_ADDRESS": address, "MEMBERFLOW_CLUSTERS": str(harness.clusters_file)}
+        result = harness.run("setup", cluster.name, "--refresh", env=env)
+    assert (result.code, harness.clusters_file.read_text()) == (3, before), result
