@@ -10,6 +10,7 @@ import pytest
 
 from support.harness.clock_skew import skewed_clock_env
 from support.harness.core import CommandResult, eventually
+from support.harness.mount_namespace import unshare_mount
 from support.harness.relay import Fault
 from support.harness.worker_process import WorkerProcess
 
@@ -50,7 +51,7 @@ def test_sole_voter_gets_a_member_whose_process_appears_to_start_in_the_future(h
     stat, program = tmp_path / "stat", tmp_path / "etcd"
     stat.write_text(re.sub(r"btime \d+", f"btime {int(time.time()) + 3 * 86400}", Path("/proc/stat").read_text()))
     script = f'mount --bind {stat} /proc/stat && exec {harness.binary} "$@"'
-    program.write_text(f"#!/bin/sh\nexec unshare --mount sh -c '{script}' sh \"$@\"\n")
+    program.write_text(f"#!/bin/sh\nexec {' '.join(unshare_mount())} sh -c '{script}' sh \"$@\"\n")
     program.chmod(0o755)
     cluster = harness.cluster(1, stable=False)
     cluster.single_use = True

@@ -1,4 +1,4 @@
-"""A member behind a DNS name is found at its new address, as after the restart of a pod. Requires root."""
+"""A member behind a DNS name is found at its new address, as after the restart of a pod."""
 
 from __future__ import annotations
 
@@ -13,6 +13,7 @@ from memberflow.etcd.rpc import MIN_CONNECTION_AGE
 from memberflow.local.etcd_cluster import bootstrap
 from memberflow.local.processes import free_port
 from support.harness.member import Member
+from support.harness.mount_namespace import unshare_mount
 
 # gRPC reads /etc/hosts itself, so the client runs in a mount namespace. It checks the status once per line of input.
 CLIENT = """
@@ -42,7 +43,7 @@ def test_first_status_check_after_restart_succeeds(etcd_binary, tmp_path, addres
     member.advertised = f"http://pod.test:{member.client_port}"
     hosts.write_text("127.0.0.1 pod.test\n")
     script = 'mount --bind "$0" /etc/hosts && exec "$@"'
-    command = ["unshare", "--mount", "sh", "-c", script, hosts, sys.executable, "-c", CLIENT, member.advertised]
+    command = [*unshare_mount(), "sh", "-c", script, hosts, sys.executable, "-c", CLIENT, member.advertised]
     with (
         subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as client,
         ExitStack() as stack,

@@ -10,6 +10,7 @@ from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
 
 from support.faults.throttle import Throttle
+from support.harness.mount_namespace import unshare_mount
 
 # Nothing listens on this address, so connections are refused immediately.
 _REFUSING_ADDRESS = "127.255.255.1"
@@ -21,12 +22,13 @@ _HOSTS_CACHE_TTL = 5.1
 
 class Hosts:
     """
-    Gives each member its own `/etc/hosts`, in a mount namespace that lives as long as its process. Requires root.
+    Gives each member its own `/etc/hosts`, in a mount namespace that lives as long as its process.
 
     Go rereads the file within 5 s. Established connections are not affected by changes to it.
     """
 
     def __init__(self, folder: Path) -> None:
+        self._unshare = unshare_mount()
         self._folder = folder
         self._names: list[str] = []
         self._cut: set[tuple[str, str]] = set()
@@ -48,7 +50,8 @@ class Hosts:
             steps.append(f"mkdir -p -m 700 {folder} && mount -t tmpfs -o size=4m,mode=700 tmpfs {folder}")
         steps.append(f'exec {shlex.quote(str(binary))} "$@"')
         program = self._folder / name
-        program.write_text(f'#!/bin/sh\nexec unshare --mount sh -c {shlex.quote(" && ".join(steps))} sh "$@"\n')
+        command = shlex.join([*self._unshare, "sh", "-c", " && ".join(steps), "sh"])
+        program.write_text(f'#!/bin/sh\nexec {command} "$@"\n')
         program.chmod(0o755)
         return program
 
