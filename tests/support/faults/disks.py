@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import json
+import os
 import re
 import shutil
 import subprocess
 from collections.abc import Iterator
 from contextlib import AbstractContextManager, ExitStack, closing, contextmanager, suppress
 from pathlib import Path
+from tempfile import TemporaryFile
 from threading import Thread
 
 import grpc
@@ -19,6 +21,8 @@ from memberflow.local.etcd_cluster import LocalMember
 from support.harness.core import Cluster, eventually
 from support.harness.etcd_tools import skip_unavailable
 
+_PTRACE_HINT = "Run `sudo sysctl kernel.yama.ptrace_scope=0`, or start a Docker container with `--cap-add SYS_PTRACE`."
+
 
 def hung_disk(member: LocalMember, seconds: int = 600) -> AbstractContextManager[None]:
     """Hold each of the member's `fdatasync` calls for `seconds`, or until the block exits."""
@@ -28,9 +32,9 @@ def hung_disk(member: LocalMember, seconds: int = 600) -> AbstractContextManager
 
 @contextmanager
 def held_syscalls(pid: int, names: str, *options: str, seconds: int = 600) -> Iterator[None]:
-    """Hold these system calls until the block exits. Requires strace, and permission to trace."""
+    """Hold these system calls until the block exits. Skip the test if strace is missing or may not attach."""
     if not shutil.which("strace"):
-        skip_unavailable("strace is not installed")
+        skip_unavailable("strace is not installed: apt-get install strace")
     command = [
         "strace",
         "-qqf",
@@ -40,14 +44,20 @@ def held_syscalls(pid: int, names: str, *options: str, seconds: int = 600) -> It
         *options,
         f"-p{pid}",
     ]
-    with subprocess.Popen(command) as tracer:
+    # Whether strace may attach depends on the target's user namespace, so only the real attempt can tell.
+    with TemporaryFile("w+") as log, subprocess.Popen(command, stderr=log, env=os.environ | {"LC_ALL": "C"}) as tracer:
 
         def is_attached() -> bool:
             threads = Path(f"/proc/{pid}/task").glob("*/status")
             return all(f"TracerPid:\t{tracer.pid}\n" in thread.read_text() for thread in threads)
 
         try:
-            eventually(is_attached, "strace to attach", 10, 0.02)
+            eventually(lambda: tracer.poll() is not None or is_attached(), "strace to attach", 10, 0.02)
+            if tracer.returncode is not None:
+                log.seek(0)
+                denied = re.search("Operation not permitted|Permission denied", errors := log.read())
+                assert denied, f"strace failed: {errors}"
+                skip_unavailable(f"strace may not attach to a process ({denied[0]}). {_PTRACE_HINT}")
             yield
         finally:
             tracer.kill()
