@@ -20,6 +20,7 @@ from pseudo_terminal import without_sync_details
 from memberflow.local.processes import clean_environment
 from memberflow.local.programs import PROGRAMS, find_program
 from support.harness.core import Command, eventually
+from support.harness.etcd_tools import skip_unavailable
 
 ROOT = Path(__file__).parents[2]
 # Seconds within which an interrupted demo must exit, since a user is waiting for the prompt.
@@ -53,7 +54,11 @@ To see the workflow in the Temporal UI, run `memberflow demo --keep`.
 Stopped all demo processes.
 """
 
-pytestmark = pytest.mark.skipif(not Path("/proc/self/environ").exists(), reason="processes are found through /proc")
+
+@pytest.fixture(scope="module", autouse=True)
+def require_proc():
+    if not Path("/proc/self/environ").exists():
+        skip_unavailable("run this test on Linux, because it finds processes through /proc")
 
 
 def program_variables():

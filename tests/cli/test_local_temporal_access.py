@@ -16,6 +16,7 @@ from machine import Machine
 from memberflow.local.processes import free_port
 from support.harness.command import eventually
 from support.harness.dev_server import temporal_cli
+from support.harness.etcd_tools import require_root
 
 OTHER_UID = 54321
 START_WORKFLOW_BODY = '{"workflowType": {"name": "RemoveMember"}, "taskQueue": {"name": "memberflow"}}'
@@ -115,9 +116,9 @@ def test_doctor_prints_ui_address_except_in_json(machine):
     assert port not in machine.run("doctor", "--json").stdout
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="only root can be another user")
 def test_other_user_cannot_reach_dev_server(machine):
     """The socket is private, and the UI's address is not in the process list. Without isolation, `up` warns."""
+    require_root("act as another user")
     program = Path(shutil.copy(temporal_cli(), machine.state))  # a copy that another user may run
     machine.state.chmod(0o755)
     as_other_user = [shutil.which("setpriv"), f"--reuid={OTHER_UID}", f"--regid={OTHER_UID}", "--clear-groups", program]

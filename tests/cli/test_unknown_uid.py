@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import shutil
 import tempfile
 from pathlib import Path
@@ -12,6 +11,7 @@ import pytest
 from memberflow.local.programs import TEMPORAL, check_version
 from memberflow.settings import quiet_runtime
 from support.harness.dev_server import DevServer, temporal_cli
+from support.harness.etcd_tools import require_root
 
 UID = 54321
 
@@ -25,8 +25,8 @@ def directory():
     shutil.rmtree(path)
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="only root can be another user")
 async def test_dev_server_runs_under_unknown_uid(directory, monkeypatch):
+    require_root("act as another user")
     binary = shutil.copy(temporal_cli(), directory / "temporal")
     command = directory / "as-another-user"
     command.write_text(f'#!/bin/sh\nexec setpriv --reuid {UID} --clear-groups -- {binary} "$@"\n')

@@ -21,6 +21,7 @@ from memberflow.local.processes import free_port
 from memberflow.local.programs import TEMPORAL, check_version
 from support.harness.core import eventually
 from support.harness.dev_server import temporal_cli
+from support.harness.etcd_tools import require_root
 
 
 @pytest.fixture
@@ -249,9 +250,9 @@ def test_locked_database_is_left_intact(machine, database):
     assert (again.code, len(again.json["changes"])) == (0, 1), again
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="only root mounts a small disk")
 def test_full_disk_is_reported(machine):
     """Commands work again once space has been freed."""
+    require_root("mount a small disk")
     machine.write_clusters_file()
     machine.directory.mkdir()
     subprocess.run(["mount", "-t", "tmpfs", "-o", "size=30m", "tmpfs", machine.directory], check=True)

@@ -44,7 +44,7 @@ def test_deleted_container_is_replaced_under_same_name(containers):
 def test_missing_docker_engine_fails_only_in_ci(monkeypatch):
     """Outside CI, tests that need a Docker engine are skipped with the reason."""
     monkeypatch.delenv("CI", raising=False)
-    with pytest.raises(pytest.skip.Exception, match="no engine"):
+    with pytest.raises(pytest.skip.Exception, match="no engine"):  # noqa: TID251
         skip_unavailable("no engine")
     monkeypatch.setenv("CI", "true")
     with pytest.raises(pytest.fail.Exception, match="no engine"):

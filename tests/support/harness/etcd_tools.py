@@ -19,7 +19,13 @@ def skip_unavailable(reason: str) -> NoReturn:
     """Skip the test because a prerequisite is missing. On CI, which must run every test, fail instead."""
     if os.environ.get("CI") == "true":
         pytest.fail(reason)
-    pytest.skip(reason)
+    pytest.skip(reason)  # noqa: TID251
+
+
+def require_root(purpose: str) -> None:
+    """Skip the test unless it runs as root."""
+    if os.geteuid() != 0:
+        skip_unavailable(f"run this test as root, which it needs to {purpose}")
 
 
 def pinned_version() -> str:
