@@ -23,11 +23,11 @@ jobs:
           grep -qxF "version: $semver" deploy/provisioning/ansible/galaxy.yml || fail "the version in galaxy.yml is not $semver"
           [[ $semver == *-rc* ]] || grep -q "^## \[${version//./\\.}\]" CHANGELOG.md || fail "CHANGELOG.md has no section for $version"
           echo "VERSION=$version" >>"$GITHUB_ENV"
-      - name: Let the tests hang a member's disk with strace
+      - name: Let the tests hang a member's disk with strace, and mount in user namespaces
         run: |
           sudo apt-get update -q
           sudo apt-get install -yq --no-install-recommends strace
-          sudo sysctl kernel.yama.ptrace_scope=0
+          sudo sysctl kernel.yama.ptrace_scope=0 kernel.apparmor_restrict_unprivileged_userns=0
       - run: make verify-pins check test test-replay
       - name: Insert release URLs into the release notes and alerting rules
         run: |
