@@ -19,6 +19,7 @@ N ?= 4
 PYTEST = $(RUN) pytest -n $(N) --dist loadfile --no-loadscope-reorder --durations=15
 # Fetch the programs up front, where the progress is visible and no test timeout applies.
 FETCH = $(RUN) memberflow fetch temporal && $(RUN) memberflow fetch etcd
+BUILD_ETCD_VERSIONS = PYTHONPATH=tests $(RUN) python -m tools.versions --build
 FIRST := tests/guarantees tests/cli/test_json_output.py tests/contract tests/unit
 test: $(UV)
 	@$(FETCH)
@@ -46,7 +47,7 @@ endif
 test-all: N = 5
 test-all: $(UV)
 	@$(FETCH)
-	@PYTHONPATH=tests $(RUN) python -m tools.versions --build
+	@$(BUILD_ETCD_VERSIONS)
 	$(PYTEST) $(addprefix --ignore ,$(FIRST) tests/deploy)
 
 # Run the tests that depend most on the Python version: the unit tests, and those that use TLS. Set UV_PYTHON to choose
@@ -56,10 +57,12 @@ test-python: $(UV)
 	@$(FETCH)
 	$(PYTEST) tests/unit $(TLS) tests/cluster/test_secure_cluster.py
 
-# Run every step under every fault, and the tests of the workflows, which include the replay.
+# Run every step under every fault, the tests of the workflows, which include the replay, and those of the etcd client.
+# The pull request workflow runs this, so it must not need root.
 test-workflows: $(UV)
 	@$(FETCH)
-	$(PYTEST) tests/sweep tests/temporal
+	@$(BUILD_ETCD_VERSIONS)
+	$(PYTEST) tests/sweep tests/temporal tests/etcd
 
 # Replay the recorded workflow histories, which shows that running changes survive an upgrade to this code.
 test-replay: $(UV)
