@@ -9,6 +9,7 @@ cd "$(dirname "$0")/.."
 out=$(realpath "${1:-dist}")
 uv=${UV:-uv}
 version=$("$uv" version --short)
+pythons=$(grep '^PYTHON_VERSIONS = ' deploy/preamble.py | grep -oE '3\.[0-9]+')
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 
@@ -26,7 +27,7 @@ rm -f "$out"/memberflow-* "$out"/SHA256SUMS
 for arch in ${ARCH:-$(uname -m)}; do
     site="$work/$arch"
     # Extension modules have the Python version in their file names, so one directory can hold all versions.
-    for python in 3.11 3.12 3.13 3.14; do
+    for python in $pythons; do
         "$uv" pip install --quiet --python-version "$python" --python-platform "$arch-manylinux_2_28" \
             --target "$site-$python" --require-hashes --requirements "$work/locked.txt"
         cp -r "$site-$python/." "$site"
@@ -34,7 +35,7 @@ for arch in ${ARCH:-$(uname -m)}; do
     "$uv" pip install --quiet --no-deps --target "$site" "$out"/*.whl
     find "$site" -name __pycache__ -prune -exec rm -rf {} +
     PYTHONPATH="$work/shiv" "$uv" run --quiet --no-project python -m shiv.cli --compressed \
-        --console-script memberflow --python '/usr/bin/env python3' --site-packages "$site" --preamble deploy/remove_old_versions.py \
+        --console-script memberflow --python '/usr/bin/env python3' --site-packages "$site" --preamble deploy/preamble.py \
         --output-file "$out/memberflow-$version-linux-$arch.pyz"
 done
 

@@ -134,6 +134,24 @@ def test_executable_deletes_unpacked_old_versions(dist, fresh_env, tmp_path):
 
 
 @pytest.mark.timeout(TIMEOUT)
+@pytest.mark.parametrize("version", ["3.9", "3.10", "3.15"])
+def test_executable_names_the_supported_pythons(dist, fresh_env, tmp_path, version):
+    """The command that it suggests works."""
+    if not shutil.which("micromamba"):
+        skip_unavailable("other Python versions come from conda-forge: install micromamba")
+    create = ("create", "--yes", "--quiet", "--prefix", tmp_path / "python", "--override-channels", "-c", "conda-forge")
+    created = run("micromamba", *create, f"python={version}", env=dict(os.environ), timeout=TIMEOUT)
+    assert created.code == 0, created
+    env = {**fresh_env, "PATH": f"{tmp_path}/python/bin:{tmp_path}:{SYSTEM_PATH}"}
+    result = run(only_match(dist, "*.pyz"), "--version", env=env)
+    assert (result.code, result.stdout, len(result.stderr.splitlines())) == (2, "", 1), result
+    assert (f" {version}." in result.stderr, "3.11 to 3.14" in result.stderr) == (True, True), result
+    interpreter, executable = result.stderr.split("`")[1].split()
+    (tmp_path / interpreter).symlink_to(Path(sys.executable).resolve())
+    assert run(interpreter, executable, "--version", env=env).stdout.startswith(f"memberflow {VERSION}")
+
+
+@pytest.mark.timeout(TIMEOUT)
 def test_executable_has_extension_modules_for_every_supported_python(dist):
     names = zipfile.ZipFile(only_match(dist, "*.pyz")).namelist()
     compiled = [Path(name).name for name in names if ".cpython-" in name and name.endswith(".so")]
