@@ -11,9 +11,11 @@ import json
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from pathlib import Path
+from typing import Any
 
 import pytest
-from temporalio import exceptions
+from pydantic import TypeAdapter, ValidationError
+from temporalio import exceptions, workflow
 from temporalio.api.common.v1 import Payload
 from temporalio.client import WorkflowHistory
 from temporalio.testing import ActivityEnvironment
@@ -22,6 +24,7 @@ from activities.waits import _progress_from_last_attempt
 from memberflow.client.converter import DATA_CONVERTER
 from memberflow.membership.steps import STEPS
 from tools.public_interface import activity_definitions
+from worker import WORKFLOWS
 from workflows.run_activity import infer_mutation_result
 
 RELEASES = Path(__file__).parents[1] / "histories"
@@ -30,6 +33,7 @@ HEARTBEATS = [
     json.loads(line) for file in RELEASES.glob("*/heartbeats.jsonl") for line in file.read_text().splitlines()
 ]
 ACTIVITIES = activity_definitions()
+SIGNALS = {name: signal for w in WORKFLOWS for name, signal in workflow._Definition.must_from_class(w).signals.items()}
 #: Only inspections run these. An inspection lasts seconds, and is never continued after an upgrade.
 INSPECTIONS = {"inspect_cluster", "probe_cluster", "list_clusters", "check_access", "check_credentials"}
 #: The fake etcd cannot disarm an alarm. The payloads are those of every other mutation.
@@ -55,12 +59,41 @@ def activity_payloads(file: Path) -> Iterator[tuple[str, str, Sequence[Payload]]
             yield name, "result", marker.details["result"].payloads
 
 
-@pytest.mark.parametrize("file", HISTORIES, ids=lambda file: f"{file.parent.name}/{file.stem}")
-def test_activity_inputs_and_results_decode(file):
+def typed_payloads(file: Path) -> Iterator[tuple[Payload, Any]]:
+    """Yield the payloads of the activities and the signals, each with the type as which this version decodes it."""
     for name, kind, payloads in activity_payloads(file):
         types = ACTIVITIES[name].arg_types if kind == "input" else [ACTIVITIES[name].ret_type]
         assert len(payloads) == len(types), f"the {kind} of {name}"
-        DATA_CONVERTER.payload_converter.from_payloads(payloads, types)
+        yield from zip(payloads, types, strict=True)
+    for event in WorkflowHistory.from_json("", file.read_text()).events:
+        signal = event.workflow_execution_signaled_event_attributes
+        if signal.signal_name:
+            yield from zip(signal.input.payloads, SIGNALS[signal.signal_name].arg_types, strict=False)
+
+
+@pytest.mark.parametrize("file", HISTORIES, ids=lambda file: f"{file.parent.name}/{file.stem}")
+def test_activity_and_signal_payloads_decode(file):
+    for payload, payload_type in typed_payloads(file):
+        DATA_CONVERTER.payload_converter.from_payload(payload, payload_type)
+
+
+def assert_keeps_every_key(payload_type: Any, data: str | bytes) -> None:
+    """A worker ignores an unknown key, so a renamed field would silently get its default."""
+    dropped = []
+    try:
+        TypeAdapter(payload_type).validate_json(data, extra="forbid")
+    except ValidationError as error:
+        # A `Warn` is read as its base class `Reason`, which has everything but the type tag.
+        dropped = [e["loc"] for e in error.errors() if (e["loc"][-1:], e["input"]) != (("kind",), "warn")]
+    assert not dropped, "a running change would lose these values: keep each field, or its old name as an alias"
+
+
+@pytest.mark.parametrize("file", HISTORIES, ids=lambda file: f"{file.parent.name}/{file.stem}")
+def test_decoding_drops_no_recorded_key(file):
+    """This leaves out requests, which reject an unknown key anyway, and outcomes, which are in the public interface."""
+    for payload, payload_type in typed_payloads(file):
+        if payload.data:  # None is encoded without data
+            assert_keeps_every_key(payload_type, payload.data)
 
 
 def test_histories_cover_every_activity_of_a_change():
@@ -79,6 +112,7 @@ def test_wait_continues_from_recorded_heartbeat(heartbeat):
     progress = environment.run(_progress_from_last_attempt)
     assert progress is not None
     assert (progress.elapsed, progress.idle, progress.code) == (details["elapsed"], details["idle"], details["code"])
+    assert_keeps_every_key(type(progress), json.dumps(details))
 
 
 @pytest.mark.parametrize("heartbeat", [h for h in HEARTBEATS if h["activity"] in STEPS], ids=lambda h: h["activity"])
