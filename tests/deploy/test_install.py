@@ -238,16 +238,33 @@ def test_only_release_candidate_is_published_as_prerelease(tmp_path, tag, versio
     assert (result.code, "--prerelease" in result.stdout.split()) == (0, is_candidate), result
 
 
+def follow_release_notes(directory, machine):
+    """Install from the artifacts in `directory` into its subdirectory `bin`, as on a machine of this architecture."""
+    (directory / "uname").write_text(f"#!/bin/sh\necho {machine}\n")
+    (directory / "uname").chmod(0o755)
+    with serve_directory(directory) as url:
+        script = re.findall(r"^```sh\n(.*?)^```", release_notes(url), re.MULTILINE | re.DOTALL)[0]
+        script = script.replace("/usr/local/bin", str(directory / "bin"))
+        env = {"PATH": f"{directory}:{SYSTEM_PATH}", "TMPDIR": str(directory)}
+        return run("sh", "-c", script, env=env, cwd=directory)
+
+
+@pytest.mark.parametrize(("machine", "expected"), [("x86_64", "x86_64"), ("aarch64", "aarch64"), ("riscv64", None)])
+def test_release_notes_install_executable_for_the_machine(tmp_path, machine, expected):
+    for arch in ("x86_64", "aarch64"):
+        (tmp_path / f"memberflow-{VERSION}-linux-{arch}.pyz").write_text(arch)
+    assert run("sh", "-c", "sha256sum *.pyz >SHA256SUMS", env={"PATH": SYSTEM_PATH}, cwd=tmp_path).code == 0
+    result, installed = follow_release_notes(tmp_path, machine), tmp_path / "bin" / "memberflow"
+    assert (result.code == 0, installed.read_text() if installed.exists() else None) == (bool(expected), expected)
+
+
 @pytest.mark.parametrize("case", ["intact", "altered", "not listed"])
 def test_release_notes_install_only_verified_executable(tmp_path, case):
     executable, installed = tmp_path / f"memberflow-{VERSION}-linux-x86_64.pyz", tmp_path / "bin" / "memberflow"
     executable.write_text("another program" if case == "altered" else "the program")
     listed_name = "other.pyz" if case == "not listed" else executable.name
     (tmp_path / "SHA256SUMS").write_text(f"{hashlib.sha256(b'the program').hexdigest()}  {listed_name}\n")
-    with serve_directory(tmp_path) as url:
-        script = re.findall(r"^```sh\n(.*?)^```", release_notes(url), re.MULTILINE | re.DOTALL)[0]
-        script = script.replace("/usr/local/bin", str(installed.parent))
-        result = run("sh", "-c", script, env={"PATH": SYSTEM_PATH, "TMPDIR": str(tmp_path)}, cwd=tmp_path)
+    result = follow_release_notes(tmp_path, "x86_64")
     assert (result.code == 0, os.access(installed, os.X_OK)) == (case == "intact",) * 2, result
 
 
@@ -262,6 +279,7 @@ def test_release_workflow_inserts_release_urls(dist, tmp_path):
     assert result.code == 0, result
     texts = [(tmp_path / "deploy" / name).read_text() for name in ("release.md", "prometheus/memberflow.rules.yaml")]
     assert (tmp_path / "env").read_text().removeprefix("IMAGE=").strip() in texts[0]
+    texts[0] = texts[0].replace("$(uname -m)", os.uname().machine)
     repo_url = "https://forge.example/Us/memberflow"
     files, pages = (
         set(re.findall(rf"{repo_url}/{kind}/{tag}/([\w./-]+)", "".join(texts)))
