@@ -23,6 +23,15 @@ jobs:
           grep -qxF "version: $semver" deploy/provisioning/ansible/galaxy.yml || fail "the version in galaxy.yml is not $semver"
           [[ $semver == *-rc* ]] || grep -q "^## \[${version//./\\.}\]" CHANGELOG.md || fail "CHANGELOG.md has no section for $version"
           echo "VERSION=$version" >>"$GITHUB_ENV"
+      - name: Check that the histories of earlier tags are unchanged
+        run: |
+          git fetch --quiet --depth 1 origin 'refs/tags/v*:refs/tags/v*'
+          for tag in $(git -c versionsort.suffix=-rc tag --list 'v*' --sort version:refname); do
+            [[ $tag != "$GITHUB_REF_NAME" ]] || break
+            # The filter leaves out added files.
+            git diff --exit-code --name-status --no-renames --diff-filter=a "$tag" HEAD -- tests/histories ||
+              { echo "Error: the histories above differ from $tag. Restore each with: git checkout $tag -- FILE" >&2; exit 1; }
+          done
       - name: Let the tests hang a member's disk with strace, and mount in user namespaces
         run: |
           sudo apt-get update -q

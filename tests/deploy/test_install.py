@@ -238,6 +238,33 @@ def test_only_release_candidate_is_published_as_prerelease(tmp_path, tag, versio
     assert (result.code, "--prerelease" in result.stdout.split()) == (0, is_candidate), result
 
 
+def commit_and_tag(repository, tag, files):
+    """Commit these files, deleting those whose content is None."""
+    for name, content in files.items():
+        (repository / name).parent.mkdir(parents=True, exist_ok=True)
+        (repository / name).unlink() if content is None else (repository / name).write_text(content)
+    git = "git -c user.name=test -c user.email=test@example.com"
+    script = f"git init && git add . && {git} commit --allow-empty -m {tag} && {git} tag -a {tag} -m {tag}"
+    result = run("sh", "-c", script, env={"PATH": SYSTEM_PATH}, cwd=repository)
+    assert result.code == 0, result
+
+
+@pytest.mark.parametrize("earlier_tag", ["v0.9.0", "v0.10.0-rc1"])
+@pytest.mark.parametrize("content", ["recorded", "recorded again", None], ids=["kept", "changed", "deleted"])
+def test_release_workflow_checks_histories_of_earlier_tags(tmp_path, earlier_tag, content):
+    """Histories may be added, and a release need not have those of a higher version. The clone is shallow."""
+    server, clone, history = tmp_path / "server", tmp_path / "clone", "tests/histories/old/join.json"
+    commit_and_tag(server, earlier_tag, {history: "recorded"})
+    commit_and_tag(server, "v0.10.0", {history: content, "tests/histories/new/join.json": "recorded"})
+    commit_and_tag(server, "v0.11.0", {"tests/histories/newer/join.json": "recorded"})
+    assert run("git", "clone", "--depth=1", "--branch=v0.10.0", server.as_uri(), clone, env=os.environ).code == 0
+    result = run_release_step("histories", clone, "v0.10.0")
+    if content == "recorded":
+        assert result.code == 0, result
+    else:
+        assert (result.code, history in result.stdout, earlier_tag in result.stderr) == (1, True, True), result
+
+
 def follow_release_notes(directory, machine):
     """Install from the artifacts in `directory` into its subdirectory `bin`, as on a machine of this architecture."""
     (directory / "uname").write_text(f"#!/bin/sh\necho {machine}\n")
