@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import shutil
 import signal
 import subprocess
@@ -51,6 +52,12 @@ def documented_command(start: str) -> str:
     """Return the only line of docs/provisioning.md that begins with `start`."""
     (line,) = [line for line in PAGE.splitlines() if line.startswith(start)]
     return line
+
+
+def code_blocks(heading: str, page: str = PAGE) -> list[str]:
+    """Return the code blocks between `heading` and the page's next second-level heading."""
+    section = page.partition(f"\n{heading}\n")[2].partition("\n## ")[0]
+    return re.findall(r"^ *```\w+\n(.*?)^ *```", section, re.MULTILINE | re.DOTALL)
 
 
 def release_notes(files: str) -> str:

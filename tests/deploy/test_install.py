@@ -18,7 +18,7 @@ from pathlib import Path
 import pytest
 import yaml
 from bare_debian import copy_repository
-from provisioning import PAGE, ROOT, VERSION, documented_command, release_notes, run, serve_directory, uv
+from provisioning import PAGE, ROOT, VERSION, code_blocks, documented_command, release_notes, run, serve_directory, uv
 
 from memberflow.local.processes import free_port
 from memberflow.local.programs import PROGRAMS
@@ -377,7 +377,7 @@ def test_make_install_provides_temporal_without_cache_or_network(fresh_env, tmp_
 def test_installation_runs_python_example_and_uninstalls_without_a_trace(fresh_env, etcd_binary, tmp_path):
     """A user follows the README's installation and setup, and then docs/provisioning.md."""
     copy_repository(tmp_path / "clone")
-    uninstall = "".join(code_blocks("### Uninstall"))
+    uninstall = "".join(code_blocks("### Uninstall")[2:])  # test_systemd_service.py also follows the first two steps
     expose_temporal, example = code_blocks("## Python")
     with ExitStack() as cleanup:
         home = Path(cleanup.enter_context(tempfile.TemporaryDirectory()))  # socket paths have a length limit
@@ -413,11 +413,6 @@ def test_installation_runs_python_example_and_uninstalls_without_a_trace(fresh_e
         script = uninstall.replace("/usr/local", str(prefix)).replace("/etc/memberflow", str(config))
         uninstalled = run("sh", "-ec", script, env=env)
         assert (uninstalled.code, [path for path in home.rglob("*") if not path.is_dir()]) == (0, []), uninstalled
-
-
-def code_blocks(heading):
-    section = PAGE.partition(f"\n{heading}\n")[2].partition("\n## ")[0]
-    return re.findall(r"^ *```\w+\n(.*?)^ *```", section, re.MULTILINE | re.DOTALL)
 
 
 @pytest.mark.parametrize("missing", ["ensurepip", "venv"])

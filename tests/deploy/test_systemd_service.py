@@ -1,15 +1,16 @@
-"""Runs the commands in the systemd section of docs/deploy.md verbatim, on a Debian system booted with systemd."""
+"""Follows the documented installation and uninstallation of services verbatim, on Debian booted with systemd."""
 
 from __future__ import annotations
 
 import re
 import shlex
 import shutil
+import textwrap
 from uuid import uuid4
 
 import pytest
 from bare_debian import copy_repository
-from provisioning import ROOT, documented_command
+from provisioning import ROOT, code_blocks, documented_command, run
 
 from memberflow.local.processes import free_port
 from support.harness.dev_server import temporal_cli
@@ -17,6 +18,7 @@ from support.harness.secure_cluster import SecureCluster
 
 TIMEOUT = 10 * 60
 GUIDE = (ROOT / "docs" / "deploy.md").read_text()
+UNINSTALL_EXEC, UNINSTALL_WORKER, *UNINSTALL_CLI = code_blocks("### Uninstall")
 
 
 @pytest.fixture
@@ -38,8 +40,19 @@ def etcdctl_env(cluster):
     return {f"ETCDCTL_{name}": str(value) for name, value in settings.items()}
 
 
+def files_containing(debian, *secrets):
+    """Return the system's files that contain any of the secrets, except for those that run the test's script."""
+    patterns = (f"--regexp={secret}" for secret in secrets)
+    options = ("--recursive", "--files-with-matches", "--fixed-strings", "--devices=skip")
+    found = run("grep", *options, *patterns, ".", env={"PATH": "/usr/bin:/bin"}, cwd=debian.directory)
+    assert found.code in (0, 1), found
+    return set(found.stdout.splitlines()) - {"./root/script", "./etc/systemd/system/test-script.service"}
+
+
 @pytest.mark.timeout(3 * TIMEOUT)
-def test_documented_systemd_service_works_after_setup(bare_debian, clusters, server, dist, tmp_path):
+def test_documented_systemd_service_works_and_uninstalls_without_leaving_a_secret(
+    bare_debian, clusters, server, dist, tmp_path
+):
     """The worker reads copies of root's credential files, serves /readyz, and stops within its timeout."""
     installed = bare_debian.install("systemd-sysv", "dbus", "python3", "curl")
     assert installed.code == 0, installed
@@ -52,7 +65,11 @@ def test_documented_systemd_service_works_after_setup(bare_debian, clusters, ser
     metrics, queue, home = f"127.0.0.1:{free_port()}", uuid4().hex, bare_debian.directory / "root"
     shutil.rmtree(home)
     copy_repository(home)
-    (home / "temporal.toml").write_text(f'[profile.default]\naddress = "{server.address}"\n')
+    api_key = uuid4().hex  # in a comment, because a real one would turn on TLS
+    (home / "temporal.toml").write_text(f'[profile.default]\naddress = "{server.address}"\n# api_key = "{api_key}"\n')
+    secrets = [api_key, *(c.access.key.read_text().splitlines()[2] for c in clusters)]
+    secrets += (c.access.password_file.read_text().strip() for c in clusters)
+    unrelated_files = files_containing(bare_debian, *secrets) - {"./root/temporal.toml"}  # the tests' own sources
     shutil.copy(temporal_cli(), bare_debian.directory / "usr/local/bin/temporal")  # as on a machine without internet
     script = f"""
         trap 'rm /usr/local/bin/temporal' EXIT
@@ -77,3 +94,62 @@ def test_documented_systemd_service_works_after_setup(bare_debian, clusters, ser
     assert "Reachable clusters: prod." in result.stdout
     assert "Reachable clusters: prod, second." in result.stdout
     assert {"User=memberflow", "Result=success", "ExecMainStatus=0"} <= set(result.stdout.splitlines())
+    assert files_containing(bare_debian, *secrets) > unrelated_files
+
+    script = f"""
+        systemctl start memberflow
+        export TEMPORAL_CONFIG_FILE=/etc/memberflow/temporal.toml
+        {UNINSTALL_WORKER}
+        {"".join(UNINSTALL_CLI)}
+        systemctl show memberflow --property=LoadState,ActiveState
+        """
+    result = bare_debian.boot(script, tmp_path.parent, {}, timeout=TIMEOUT)
+    assert result.code == 0, result
+    assert {"LoadState=not-found", "ActiveState=inactive"} <= set(result.stdout.splitlines())
+    assert files_containing(bare_debian, *secrets) == unrelated_files
+    assert "memberflow" not in (bare_debian.directory / "etc/passwd").read_text()
+    assert list((bare_debian.directory / "etc/memberflow").iterdir()) == []
+
+
+@pytest.mark.timeout(3 * TIMEOUT)
+def test_etcd_starts_at_the_next_boot_after_exec_is_uninstalled(bare_debian, etcd_binary, dist, tmp_path):
+    installed = bare_debian.install("systemd-sysv", "dbus", "python3", "curl")
+    assert installed.code == 0, installed
+    _, _, unit, start = code_blocks("## Set up a machine", (ROOT / "docs" / "exec.md").read_text())
+    peer, client, metrics = (f"http://127.0.0.1:{free_port()}" for _ in range(3))
+    settings = {
+        "name": "etcd-1",
+        "data-dir": "/var/lib/etcd",
+        "initial-cluster": f"etcd-1={peer}",
+        "listen-metrics-urls": metrics,
+        **dict.fromkeys(("listen-peer-urls", "initial-advertise-peer-urls"), peer),
+        **dict.fromkeys(("listen-client-urls", "advertise-client-urls"), client),
+    }
+    root, api_key = bare_debian.directory, uuid4().hex
+    (root / "etc/etcd").mkdir()
+    (root / "etc/etcd/etcd.yaml").write_text("".join(f"{key}: {value}\n" for key, value in settings.items()))
+    (root / "etc/systemd/system/etcd.service").write_text(
+        textwrap.dedent(unit).replace("http://127.0.0.1:2381", metrics)
+    )
+    (tmp_path / "temporal.toml").write_text(f'[profile.default]\naddress = "127.0.0.1:1"\napi_key = "{api_key}"\n')
+    shutil.copy(etcd_binary, root / "usr/local/bin/etcd")
+    script = f"""
+        (cd {dist} && {documented_command("install -D")})
+        useradd --system etcd
+        mkdir -p /var/lib/etcd/member/wal && touch /var/lib/etcd/member/wal/bootstrap && chown -R etcd: /var/lib/etcd
+        cd {tmp_path}
+        {start}
+        timeout 120 systemctl start etcd
+        {UNINSTALL_EXEC}
+        {"".join(UNINSTALL_CLI)}
+        systemctl is-active etcd
+        """
+    after_reboot = """
+        trap 'systemctl disable --now etcd; userdel etcd; rm -r /etc/etcd /var/lib/etcd /usr/local/bin/etcd' EXIT
+        timeout 60 systemctl start etcd
+        """
+    result = bare_debian.boot(script, tmp_path.parent, {}, timeout=TIMEOUT)
+    assert result.code == 0, result
+    assert files_containing(bare_debian, api_key) == set()
+    result = bare_debian.boot(after_reboot, tmp_path.parent, {}, timeout=TIMEOUT)
+    assert result.code == 0, result
