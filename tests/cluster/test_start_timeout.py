@@ -9,7 +9,7 @@ from contextlib import closing
 from datetime import datetime
 
 from memberflow.etcd.stubs import rpc_pb2
-from support.harness.core import eventually, follower
+from support.harness.core import dead_follower, eventually, follower
 
 
 def test_wait_shows_its_deadline_and_timeout_prints_the_command_to_run_again(harness, tmp_path):
@@ -94,3 +94,30 @@ def test_advice_for_an_outdated_env_file_leads_to_the_current_variables(harness)
     assert f"`memberflow {' '.join(command)}`" in hint
     join.new.start(harness.run(*command, "--json").json)
     assert harness.run("watch", cluster.name, join.new.name, "--json").json["outcome"] == "promoted"
+
+
+def test_advice_for_a_replacement_on_the_same_machine_begins_with_the_old_unit(harness):
+    cluster = harness.cluster(fresh=True)
+    cluster.single_use = True
+    member = dead_follower(cluster)
+    shutil.rmtree(member.directory / "data")
+    replacement = cluster.replace(cluster.id_of(member), member)
+    replacement.member_env()
+    founding_settings = {
+        "ETCD_INITIAL_CLUSTER": ",".join(f"{m.name}={m.peer_url}" for m in cluster.members),
+        "ETCD_INITIAL_CLUSTER_TOKEN": cluster.name,
+        "ETCD_INITIAL_ADVERTISE_PEER_URLS": member.peer_url,
+    }
+    member.start(founding_settings)
+    eventually(lambda: member.process.exit_code() is not None, "etcd to exit")
+    assert "permanently removed" in (member.directory / "etcd.log").read_text()
+
+    def advice():
+        return harness.run("status", cluster.name, "--json").json["changes"][0]["hint"]
+
+    cause, remedy, *_ = eventually(advice, "the diagnosis", 60).splitlines()
+    assert all(text in cause for text in ("permanently removed", "--name", "--initial-*", "EnvironmentFile=")), cause
+    assert f"an empty data directory and the variables in {replacement.env_file}" in remedy
+    shutil.rmtree(member.directory / "data")
+    replacement.start_member()
+    assert replacement.wait().json["outcome"] == "replaced"
