@@ -15,6 +15,7 @@ from memberflow.client.new_member import check_member_env, member_env_source
 from memberflow.local.files import write_atomically
 from memberflow.membership.diagnosis.startup import describe_variables
 from memberflow.membership.model.member_env import MemberEnv
+from memberflow.membership.reasons.codes import Code
 from memberflow.payloads.ids import parse_change_id
 from memberflow.payloads.outcomes import Outcome
 from memberflow.payloads.views import ChangeView
@@ -95,6 +96,8 @@ class MemberEnvWriter:
             f"start etcd on the new machine{deadline} with {variables}{flags}, then watch the change: "
             f"`memberflow watch {cluster} {name}`"
         )
+        if change.view and any(warning.code == Code.SUSPICIOUS_PEER_URL for warning in change.view.warnings):
+            hint = f"if the peer URL is wrong, run `memberflow cancel {cluster} {name}`. Otherwise, {hint}"
         return outcome_so_far(change, "added").model_copy(update={"hint": hint, "reason": None, "wait_code": None})
 
     def warn_unwritten(self) -> None:

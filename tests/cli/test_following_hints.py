@@ -44,3 +44,21 @@ def test_mistakes_on_the_way_to_a_replacement(harness, tmp_path):
     assert (rerun.code, "etcd-3 was already replaced with etcd-5" in rerun.stdout) == (0, True), rerun
     unknown = harness.run("replace", cluster.name, "etcd-8", "etcd-5", *options, "--ignore-missing")
     assert (unknown.code, unknown.stdout.startswith("Nothing to remove: etcd-8 is not")) == (0, True), unknown
+
+
+def test_client_port_as_peer_port_leads_to_cancel(harness):
+    cluster = harness.cluster()
+    new = cluster.new_member()
+    join, cancel = ("join", cluster.name, new.name, "--peer-url"), ["cancel", cluster.name, new.name]
+    waiting = harness.command(*join, "http://127.0.0.1:2379")
+    eventually(lambda: "to start" in waiting.stderr_so_far(), "the wait for the new member")
+    waiting.interrupt()
+    warning = " ".join(waiting.wait().stderr.partition("Warning: ")[2].partition("[1/4]")[0].split())
+    assert ("client port" in warning, f"memberflow {' '.join(cancel)}" in warning) == (True, True), warning
+
+    added = harness.run(*join, "http://127.0.0.1:2379", "--until", "added")
+    assert added.stdout.index("memberflow cancel") < added.stdout.index("start etcd"), added
+    assert suggested(added, "cancel") == cancel
+    assert harness.run(*cancel).code == 0
+    corrected = harness.run(*join, new.peer_url, "--until", "added")
+    assert (corrected.code, "memberflow cancel" in corrected.stdout + corrected.stderr) == (0, False), corrected
