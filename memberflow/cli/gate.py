@@ -12,12 +12,15 @@ from temporalio.service import RPCError
 from memberflow.cli.session import connect_with_worker
 from memberflow.cli.terminal import MAX_WAIT_WIDTH, print_hint, print_stderr
 from memberflow.client.errors import REFUSED, UNAVAILABLE, CommandError, to_command_error
+from memberflow.membership.reasons.codes import Code
 from memberflow.membership.reasons.errors import ClusterUnreachable
 from memberflow.membership.reasons.failures import Failure
 from memberflow.settings import Settings
 
 #: The reason codes of a status check that fails because the cluster does not serve it.
 CLUSTER_UNAVAILABLE = (ClusterUnreachable.__name__, "TimeoutError")
+# The waits that normally end without an operator's help.
+_BRIEF_WAITS = (Code.VOTER_RECENTLY_STARTED, Code.CERTIFICATES_UNCHECKED, Code.LOCK_GRACE_PERIOD)
 # Seconds between the end of one check and the start of the next.
 _POLL_INTERVAL = 2.0
 
@@ -42,6 +45,8 @@ async def wait_at_gate(check: Callable[[Client, Settings], Awaitable[CommandErro
                 raise error from None
         if error is None:
             return
+        if not timeout and error.reason_code in _BRIEF_WAITS:
+            error.hint = f"try again later, or use --timeout to wait; {error.hint}"
         remaining = deadline - time.monotonic()
         if remaining <= 0:
             raise error

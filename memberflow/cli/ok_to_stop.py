@@ -146,7 +146,7 @@ async def _evaluate(client: Client, settings: Settings, request: StopRequest) ->
         raise _lookup_error(visibility_error, Code.VISIBILITY_UNAVAILABLE)
     if lock.in_grace_period:
         message = "a change has just ended abruptly, and its last request may still reach etcd"
-        verdict = Wait(message, "try again in a minute, or use --timeout", code=Code.LOCK_GRACE_PERIOD)
+        verdict = Wait(message, "this ends by itself within a minute", code=Code.LOCK_GRACE_PERIOD)
     return verdict, inspection
 
 

@@ -174,7 +174,7 @@ def test_replace_a_member_on_the_same_machine(operator, cluster, client):
 def test_reboot_every_member(operator, cluster, client):
     """Each member forgets the worker's token, and its machine is silent while it reboots."""
     gate = ("--timeout", "2m", "--min-uptime", "5s")
-    expected = [r"Waiting: .*\(VoterRecentlyStarted\)\nNext: try again later.*"]
+    expected = [r"Waiting: .*\(VoterRecentlyStarted\)\nNext: if this persists, the voter keeps restarting.*"]
     for member in cluster.voters:
         operator.run("ok-to-stop", member.name, *gate)
         cluster.shut_down(member)

@@ -170,6 +170,15 @@ def test_voter_in_a_crash_loop_never_counts(harness):
     assert harness.run("ok-to-stop", cluster.name, leader.name, "--min-uptime", "5s", "--timeout", "30s").code == 0
 
 
+def test_gates_suggest_timeout_only_if_it_was_not_given(harness):
+    cluster = harness.cluster(stable=False)
+    for gate in (("ok-to-stop", cluster.name, "etcd-1"), ("status", cluster.name, "--check")):
+        for timeout in ((), ("--timeout", "5s")):
+            result = harness.run(*gate, "--min-uptime", "24h", *timeout)
+            assert (result.code, Code.VOTER_RECENTLY_STARTED in result.stderr) == (5, True), result
+            assert ("--timeout" in result.stderr, "check its log" in result.stderr) == (not timeout, True), result
+
+
 def test_unreadable_peer_certificate_is_a_warning_and_an_expired_one_a_refusal(harness, tmp_path):
     authority, certificate = trustme.CA(), tmp_path / "peer.pem"
     authority.cert_pem.write_to_path(tmp_path / "ca.pem")
