@@ -6,6 +6,7 @@ import re
 import shlex
 import subprocess
 
+from memberflow.local.processes import free_port
 from memberflow.membership.reasons.codes import Code
 from support.checks.member_states import states, status_json, warning
 from support.faults.disks import diverge, make_leader
@@ -23,6 +24,21 @@ def test_survivor_that_still_forces_a_new_cluster_is_reported(harness):
     assert join.wait().code == 0
     make_leader(cluster, new)
     assert survivor.name in warning(status_json(harness, cluster), Code.FORCE_NEW_CLUSTER)["message"]
+
+
+def test_refresh_is_advised_only_once_there_are_min_voters(harness):
+    """Right after a quorum recovery, it would leave the survivor as the only endpoint."""
+    cluster = harness.cluster(1)
+    cluster.policy = {"min_voters": 2}
+    cluster.endpoints_override = [*cluster.endpoints(), f"http://127.0.0.1:{free_port()}"]
+    harness.write_clusters_file()
+    output = harness.run("status", cluster.name).stdout
+    assert ("memberflow join" in output, "--refresh" in output) == (True, False), output
+    join = cluster.join(cluster.new_member())
+    join.start_member()
+    assert join.wait().code == 0
+    output = harness.run("status", cluster.name).stdout
+    assert ("memberflow join" in output, "--refresh" in output) == (False, True), output
 
 
 def test_hints_repair_a_corrupt_alarm_that_blames_the_majority(harness, tmp_path):
