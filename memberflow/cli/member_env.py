@@ -18,6 +18,7 @@ from memberflow.membership.model.member_env import MemberEnv
 from memberflow.membership.reasons.codes import Code
 from memberflow.payloads.ids import parse_change_id
 from memberflow.payloads.outcomes import Outcome
+from memberflow.payloads.step_list import UIStep
 from memberflow.payloads.views import ChangeView
 from memberflow.settings import read_settings
 
@@ -36,6 +37,8 @@ class MemberEnvWriter:
     _queried_view: ChangeView | None = None
     #: Whether the change was already running, in which case its learner may have started and lost its log since.
     is_attached: bool = False
+    #: The member for which the command returns as soon as it can be started, if any.
+    until_added: str | None = None
     #: The change that issues the member env, as of the last update.
     _source: ChangeStatus | None = None
 
@@ -55,7 +58,9 @@ class MemberEnvWriter:
         if name in self.files and (change.end or (change.has_added and change.view is not self._queried_view)):
             self._queried_view = change.view
             await self._refresh_file(client, change)
-        if not _is_waiting_for_start(change) or name in self._announced:
+        # With --until added, the command may return before the first heartbeat shows that the member has not started.
+        is_last_poll = name == self.until_added and change.step is UIStep.START and self.is_added(status, name)
+        if not (is_last_poll or _is_waiting_for_start(change)) or name in self._announced:
             return None
         self._announced.add(name)
         flags = "".join(f" It also needs `{flag}`." for flag in _required_flags(change))

@@ -107,7 +107,7 @@ async def start_and_follow(
     invocation.start_state = StartState.IN_DOUBT
     async with spinner("Submitting the request"):
         handle, attached = await start(client, settings, request, cli_options)
-    env_writer.is_attached = attached
+    env_writer.is_attached, env_writer.until_added = attached, until_added
     if no_wait:
         started = await read_change_status(client, handle)
         print_workflow_link(started.run)

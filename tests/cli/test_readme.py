@@ -92,7 +92,5 @@ def test_output_matches_readme(machine, cluster):
         assert (result.code, DEV_SERVER_NOTICE in result.stderr) == (0, DEV_SERVER_NOTICE in output), result
         assert VARIABLE.sub("X", result.stdout) == VARIABLE.sub("X", STDERR_LINE.sub("", output)), result
         progress = STDERR_LINE.findall(VARIABLE.sub("X", output))
-        if "--until" in arguments:
-            progress = progress[:-2]  # the command may return before it has printed the start of the sync stage
         assert [line for line in progress if line not in VARIABLE.sub("X", result.stderr)] == [], result
     assert subcommands == ["setup", "status", "remove", "replace", "watch", "status", "ok-to-stop", "join"]
