@@ -247,9 +247,7 @@ def print_outcome(outcome: Outcome, code: int, headline: str | None = None, *, o
 
 
 def _follow_up_hint(outcome: Outcome) -> str | None:
-    """Return what remains to be done on other machines after a removal or a rollback, if anything."""
-    if outcome.outcome in ("cancelled", "rolled-back") and outcome.attempts.get("add"):
-        return f"if {outcome.member} was started, delete its data directory before it joins again"
+    """Return what remains to be done on other machines after a removal, if anything."""
     if outcome.outcome in ("removed", "replaced", "applied"):
         return f"update your etcd clients' endpoints: `memberflow status {outcome.cluster} -o endpoints`"
     return None

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from support.fake_etcd.scenarios import failure, url
 
+DELETE_DATA = "if etcd-9 was started, delete its data directory before it joins again. "
+
 
 async def test_start_timeout_rolls_back(make_scenario):
     """The timeout counts from the add."""
@@ -21,6 +23,7 @@ async def test_change_timeout_rolls_back(make_scenario):
     code, outcome = await failure(await scenario.join())
     assert (code, outcome.outcome) == ("ChangeTimeout", "rolled-back")
     assert "exceeded change_timeout (the learner is unresponsive" in outcome.reason
+    assert (outcome.hint.startswith(DELETE_DATA), outcome.hint.endswith(f"{url('etcd-9')}`")) == (True, True), outcome
     assert 3 <= outcome.seconds["total"] < 30
     assert scenario.applied == ["add", "remove"]
 
@@ -31,6 +34,7 @@ async def test_change_timeout_counts_while_a_foreign_learner_holds_the_slot(make
     scenario.cluster.add_learner((url("foreign"),))
     code, outcome = await failure(await scenario.join())
     assert (code, outcome.outcome, scenario.applied) == ("ChangeTimeout", "failed", ["add"])
+    assert "data directory" not in outcome.hint
 
 
 async def test_stall_timeout_rolls_back(make_scenario):
@@ -45,6 +49,7 @@ async def test_stall_timeout_rolls_back(make_scenario):
     code, outcome = await failure(await scenario.join())
     assert (code, outcome.outcome) == ("StallTimeout", "rolled-back")
     assert "no progress for" in outcome.reason
+    assert outcome.hint.startswith(DELETE_DATA)
     assert scenario.applied == ["add", "remove"]
 
 

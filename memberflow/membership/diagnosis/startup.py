@@ -24,6 +24,12 @@ def describe_variables(cluster: str, name: str, env_file: object = None) -> str:
     return f"the variables in {env_file}" if env_file else f"the variables from `memberflow env {cluster} {name}`"
 
 
+def hint_after_rollback(condition: str, next_hint: str = "") -> str:
+    """Put the advice for a removed learner before `next_hint`. etcd exits if it is started with that learner's data."""
+    advice = f"if {condition}, delete its data directory before it joins again"
+    return f"{advice}. {next_hint[0].upper()}{next_hint[1:]}" if next_hint else advice
+
+
 def diagnose_not_started(
     status: ClusterStatus,
     context: StepContext,
