@@ -13,6 +13,7 @@ from memberflow.etcd.client import EtcdClient
 from memberflow.etcd.stubs import rpc_pb2
 from memberflow.local.processes import free_port
 from memberflow.membership.etcd import ConnectionConfig
+from memberflow.membership.reasons.codes import Code
 from memberflow.membership.reasons.failures import Failure
 from support.checks.member_states import assert_refused, states, states_in, status_json
 from support.faults.slow_link import SNAPSHOT_FLAGS, catching_up
@@ -105,3 +106,18 @@ def test_members_are_read_at_their_own_urls_behind_a_balancing_proxy(harness):
     join = cluster.join(cluster.new_member())
     join.start_member()
     assert join.wait().json["outcome"] == "promoted"
+
+
+def test_removal_of_the_member_behind_a_load_balancer_does_not_warn_about_the_endpoint(harness):
+    cluster = harness.cluster(fresh=True)
+    cluster.single_use, cluster.policy, leader = True, {"min_voters": 1}, cluster.leader()
+    balancer = Relay(free_port(), leader.client_port)
+    balancer.start()
+    cluster.cleanups.append(balancer.stop)
+
+    def warns(endpoint: str) -> bool:
+        cluster.endpoints_override = [endpoint]
+        checks = cluster.remove(leader.name, "--dry-run").wait().json["checks"]
+        return any(check["code"] == Code.ENDPOINTS_STALE for check in checks)
+
+    assert (warns(f"http://127.0.0.1:{balancer.port}"), warns(leader.advertised)) == (False, True)
