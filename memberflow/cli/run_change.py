@@ -248,7 +248,8 @@ def print_outcome(outcome: Outcome, code: int, headline: str | None = None, *, o
 
 def _follow_up_hint(outcome: Outcome) -> str | None:
     """Return what remains to be done on other machines after a removal, if anything."""
-    if outcome.outcome in ("removed", "replaced", "applied"):
+    has_new_endpoints = set(outcome.voter_urls) != set(outcome.previous_voter_urls)
+    if outcome.outcome in ("removed", "replaced", "applied") and has_new_endpoints:
         return f"update your etcd clients' endpoints: `memberflow status {outcome.cluster} -o endpoints`"
     return None
 

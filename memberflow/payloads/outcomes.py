@@ -28,8 +28,8 @@ OutcomeKind = Literal[
 ]
 #: The outcomes of a successful change.
 SUCCESSES = frozenset({"promoted", "already-voter", "removed", "already-removed", "replaced", "applied", "no-changes"})
-#: The fields that only later runs of a change read. The CLI and the reference omit them.
-INTERNAL_FIELDS = {"leaving", "voters_before"}
+#: The fields that only memberflow itself reads. The CLI's output and the reference omit them.
+INTERNAL_FIELDS = {"leaving", "previous_voter_urls", "voters_before"}
 
 
 class Outcome(BaseModel):
@@ -53,6 +53,8 @@ class Outcome(BaseModel):
     voters: tuple[str, ...] = ()
     #: The client URLs that the voters advertise. Workers fall back to them if all configured endpoints are gone.
     voter_urls: tuple[str, ...] = ()
+    #: The same as of the run's first status check.
+    previous_voter_urls: tuple[str, ...] = ()
     #: The number of requests sent to etcd for each step, such as `add` or `promote`.
     attempts: dict[str, int] = {}
     #: The duration of each stage in seconds, with the overall duration under `total`.
