@@ -17,6 +17,7 @@ from memberflow.membership.etcd import ConnectionConfig
 from memberflow.membership.reasons.codes import Code
 from memberflow.membership.reasons.failures import Failure
 from support.checks.write_load import WriteLoad
+from support.faults.crashes import restart_worker
 from support.harness.core import eventually, follower
 from support.harness.etcd_tools import tool
 from support.harness.relay import Fault
@@ -218,6 +219,22 @@ def test_certificates_are_checked_although_several_endpoints_are_silent(harness)
     history = harness.executions.history(workflow_id)
     started = filter(None, (event.get("activityTaskStartedEventAttributes") for event in history))
     assert {activity["attempt"] for activity in started} == {1}, history
+
+
+def test_cluster_without_tls_gets_no_warning_about_peer_certificates(harness):
+    """The only endpoint is gone, so only the status check finds the voters, through the record of a past change."""
+    cluster = harness.cluster(fresh=True)
+    cluster.single_use = True
+    join = cluster.join(cluster.new_member())
+    join.start_member()
+    assert join.wait().code == 0
+    cluster.endpoints_override = [f"http://127.0.0.1:{free_port()}"]
+    harness.write_clusters_file()
+    for command in (("ok-to-stop", cluster.name, join.new.name, *ANY_UPTIME), ("doctor",)):
+        restart_worker(harness)  # so that it forgets the voters
+        output = harness.run(*command, "--json").stdout
+        assert cluster.endpoints_override[0] in output
+        assert Code.PEER_CERTIFICATE_UNREADABLE not in output
 
 
 def test_yes_warns_if_no_endpoint_lists_the_members_whose_certificates_are_to_be_read():
