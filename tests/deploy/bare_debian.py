@@ -8,6 +8,7 @@ import shutil
 import subprocess
 import textwrap
 from pathlib import Path
+from uuid import uuid4
 
 from provisioning import ROOT, run
 
@@ -70,7 +71,7 @@ class BareDebian:
         """Boot systemd, run a script as root, and power off. Requires the `systemd-sysv` and `dbus` packages."""
         if not shutil.which("systemd-nspawn", path=_PATH):
             skip_unavailable("a Debian with systemd needs systemd-nspawn: apt-get install systemd-container")
-        output = shared / "output"
+        output = shared / f"output-{uuid4().hex}"  # systemd would overwrite an earlier boot's without truncating it
         (self.directory / "root" / "script").write_text(script)
         settings = " ".join(shlex.quote(f"{key}={value}") for key, value in {"HOME": "/root", **env}.items())
         unit = f"""
