@@ -34,6 +34,7 @@ def test_refresh_is_advised_only_once_there_are_min_voters(harness):
     harness.write_clusters_file()
     output = harness.run("status", cluster.name).stdout
     assert ("memberflow join" in output, "--refresh" in output) == (True, False), output
+    assert cluster.endpoints_override[-1] in output, output
     join = cluster.join(cluster.new_member())
     join.start_member()
     assert join.wait().code == 0
