@@ -189,7 +189,7 @@ def test_refresh_drops_removed_member_and_keeps_dead_one(harness):
             recorded = f'cluster_id = "{cluster_id.upper() if is_one_down else cluster_id}"\n'
             file.write_text(template.format(recorded if is_one_down else "", json.dumps(listed)))
             [hint] = [
-                c["hint"] for c in machine.run("doctor", "--json").json["checks"] if c["code"] == "EndpointsStale"
+                c["hint"] for c in machine.run("doctor", "--json").json["checks"] if c["code"] == "EndpointsOutdated"
             ]
             assert sorted(re.findall(r'"(http.*?)"', hint)) == voters, hint
             result = machine.run("setup", "prod", "--refresh")

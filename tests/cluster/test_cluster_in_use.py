@@ -19,7 +19,7 @@ from cluster_in_use import Client, ClusterInUse, MachineMember
 from support.harness.core import Command, CommandResult, Harness, eventually
 
 NAME = "prod"
-# gRPC gives up connecting to a silent endpoint after this many seconds at the earliest.
+# gRPC gives up connecting to a terminated machine after this many seconds at the earliest.
 CONNECT_TIMEOUT = 1.0
 
 # Each pattern matches whole lines, without their indentation. These are neither waits nor warnings.

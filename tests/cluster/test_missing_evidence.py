@@ -118,6 +118,6 @@ def test_removal_of_the_member_behind_a_load_balancer_does_not_warn_about_the_en
     def warns(endpoint: str) -> bool:
         cluster.endpoints_override = [endpoint]
         checks = cluster.remove(leader.name, "--dry-run").wait().json["checks"]
-        return any(check["code"] == Code.ENDPOINTS_STALE for check in checks)
+        return any(check["code"] == Code.ENDPOINTS_OUTDATED for check in checks)
 
     assert (warns(f"http://127.0.0.1:{balancer.port}"), warns(leader.advertised)) == (False, True)

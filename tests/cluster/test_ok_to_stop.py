@@ -204,15 +204,15 @@ def test_unreadable_peer_certificate_is_a_warning_and_an_expired_one_a_refusal(h
     assert ask(cluster, leader.name, "--timeout", "30s") == (0, None)
 
 
-def test_certificates_are_checked_although_several_endpoints_are_silent(harness):
+def test_certificates_are_checked_although_several_endpoints_are_unresponsive(harness):
     """Trying them in turn takes longer than the heartbeat timeout of the activity."""
     cluster = harness.cluster(fresh=True, stable=False)
     cluster.single_use = True
-    silent = [socket.create_server(("127.0.0.1", 0)) for _ in range(9)]
-    cluster.cleanups += [server.close for server in silent]
-    cluster.endpoints_override = [*(f"http://127.0.0.1:{s.getsockname()[1]}" for s in silent), *cluster.endpoints()]
+    servers = [socket.create_server(("127.0.0.1", 0)) for _ in range(9)]
+    cluster.cleanups += [server.close for server in servers]
+    cluster.endpoints_override = [*(f"http://127.0.0.1:{s.getsockname()[1]}" for s in servers), *cluster.endpoints()]
     harness.write_clusters_file()
-    # The workflow of `doctor` checks them first, while the worker does not know yet which endpoints are silent.
+    # The workflow of `doctor` checks them first, while the worker does not know yet which endpoints are unresponsive.
     workflow_id = f"memberflow:ask:ListClusters:{cluster.name}"
     options = ("--type", "ListClusters", "--task-queue", "memberflow", "--workflow-id", workflow_id)
     harness.temporal("workflow", "execute", *options)

@@ -1,4 +1,4 @@
-"""Endpoints that are slow, or lead to another cluster, on a worker that has not seen the cluster yet."""
+"""Endpoints that are slow, gone, or lead to another cluster, on a worker that has not seen the cluster yet."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from memberflow.local.processes import free_port
 from memberflow.membership.reasons.codes import Code
 from support.faults.latency import Latency
 from support.harness.auth import PASSWORD, credentials, enable_auth
-from support.harness.core import follower
+from support.harness.core import eventually, follower
 from support.harness.relay import Fault, Relay
 
 
@@ -80,7 +80,27 @@ def test_new_worker_with_cluster_id_finds_its_cluster_behind_an_endpoint_of_anot
     harness.write_clusters_file()
     result = harness.run("status", cluster.name, "--json")
     assert (result.code, result.json.get("status", {}).get("cluster_id")) == (0, cluster_id), result
-    assert [w["code"] for w in result.json["warnings"] if other.endpoints()[0] in w["message"]] == ["EndpointsStale"]
+    assert [w["code"] for w in result.json["warnings"] if other.endpoints()[0] in w["message"]] == ["EndpointsOutdated"]
     join = cluster.join(new)
     join.start_member()
     assert (join.wait().code, cluster.counts(), other.changes()) == (0, (1, 1, 0), [])
+
+
+def test_join_finishes_on_worker_with_only_outdated_endpoints(harness):
+    """The first worker discovers the voters. The next one reads a clusters file whose only endpoint is dead."""
+    cluster = harness.cluster()
+    join = cluster.join(cluster.new_member(), "--hold-before", "promote")
+    join.start_member()
+    eventually(lambda: harness.held(cluster.workflow_id(join.new)), "the join to wait for approval")
+    original_config = harness.clusters_file.read_text()
+    harness.worker.kill()
+    outdated_endpoints = f'endpoints = ["http://127.0.0.1:{free_port()}"]'
+    harness.clusters_file.write_text(f"[clusters.{cluster.name}]\n{outdated_endpoints}\n")
+    try:
+        harness.worker.start()
+        # Exit code 1 means that an earlier attempt resumed the join, but its response timed out.
+        eventually(lambda: harness.run("resume", cluster.name, join.new.name).code in (0, 1), "the worker to resume it")
+        result = join.wait(120)
+    finally:
+        harness.clusters_file.write_text(original_config)
+    assert (result.code, result.json["outcome"]) == (0, "promoted"), result

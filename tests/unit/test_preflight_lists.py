@@ -30,7 +30,7 @@ SITUATIONS = [
     (Failure.NOT_ALLOWED, cluster(5), REMOVE, {"allow": Allow(operations=("join",))}),
     (Failure.BEING_JOINED, cluster(5), REMOVE, {"other_changes": OtherChanges(adding_old_member="etcd-3")}),
     (Failure.MEMBER_NOT_FOUND, cluster(2), REMOVE, {}),
-    (Code.ENDPOINTS_STALE, cluster(5), REMOVE, {"endpoints": voter(3).client_urls}),
+    (Code.ENDPOINTS_OUTDATED, cluster(5), REMOVE, {"endpoints": voter(3).client_urls}),
     (Failure.BEING_JOINED, cluster(), JOIN, {"other_changes": OtherChanges(adding_same_name_at=("http://other:1",))}),
     (Failure.BEING_REMOVED, JOINED, JOIN, {"other_changes": OtherChanges(removing_new_member=("a removal", "etcd-9"))}),
     (Failure.AMBIGUOUS_MEMBER, cluster(5), replace(REPLACE, peer_urls=voter(3).peer_urls), {}),

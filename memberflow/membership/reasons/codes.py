@@ -181,8 +181,8 @@ class Code(StrEnum):
 
     # ---- Configuration ----
 
-    #: The `endpoints` in the clusters file are out of date, or will be after this change.
-    ENDPOINTS_STALE = "EndpointsStale"
+    #: The `endpoints` in the clusters file are outdated, or will be after this change.
+    ENDPOINTS_OUTDATED = "EndpointsOutdated"
     #: The clusters file has an error, and its last valid version is in use.
     CONFIGURATION_INVALID = "ConfigurationInvalid"
     #: A certificate has expired or expires within 30 days.

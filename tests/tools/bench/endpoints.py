@@ -16,9 +16,9 @@ MAX_RATIO = 1.25
 
 
 def compare_endpoints(harness: Harness, runs: int) -> float:
-    """Print the duration of a replacement without and with a silent endpoint, and return the ratio of the medians."""
-    with silent_endpoint() as silent:
-        current, outdated = zip(*((measure(harness), measure(harness, silent)) for _ in range(runs)), strict=True)
+    """Print the duration of a replacement without and with an outdated endpoint. Return the ratio of the medians."""
+    with outdated_endpoint() as url:
+        current, outdated = zip(*((measure(harness), measure(harness, url)) for _ in range(runs)), strict=True)
     ratio = median(outdated) / median(current)
     print_table(
         f"An outdated endpoint ({runs} runs)",
@@ -39,7 +39,7 @@ def measure(harness: Harness, *extra_endpoints: str) -> float:
 
 
 @contextmanager
-def silent_endpoint() -> Iterator[str]:
+def outdated_endpoint() -> Iterator[str]:
     """Yield a URL that drops packets. Linux drops the SYNs for a listener whose queue is full."""
     with socket.create_server(("127.0.0.1", 0), backlog=0) as listener:
         host, port = listener.getsockname()

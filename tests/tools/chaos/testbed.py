@@ -35,7 +35,7 @@ class Testbed:
         self.harness = harness
         self.cluster = harness.cluster(3, fresh=True)
         self.cluster.policy = dict(POLICY)
-        # The configured endpoints are never updated, so all of them are stale once these members have been replaced.
+        # The configured endpoints are never updated, so all of them are outdated once these members are replaced.
         self.cluster.endpoints_override = self.cluster.endpoints()
         harness.write_clusters_file()
         self.writes = AcknowledgedWrites(self.cluster)
