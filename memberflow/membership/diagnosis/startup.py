@@ -65,8 +65,8 @@ def diagnose_not_started(
         # A founding member's ID derives from its --initial-* flags, so an empty data directory gets the old ID again.
         # A resumed replacement no longer knows the old member's peer URLs, and cannot rule that out.
         if context.old_member_id and set(context.old_peer_urls or context.peer_urls) & set(context.peer_urls):
-            fix = "delete the old member's --name and --initial-* flags from its unit, and add an EnvironmentFile="
-            start = f'if etcd logs "permanently removed", {fix}\nThen {start}'
+            fix = "delete the old --name and --initial-* flags from that machine's unit, and add an EnvironmentFile="
+            start = f'if etcd logs "permanently removed", {fix}\nIn any case, {start}'
         advice = (start, config_file, *_advice_on_exit(status, context))
         return Reason(f"nothing responds at its peer URL ({probe_result})", "\n".join(advice))
     if probe_result != status.cluster_id:
