@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from memberflow.payloads.requests import JoinRequest
 from support.fake_etcd.scenarios import failure, url
 
 DELETE_DATA = "if etcd-9 was started, delete its data directory before it joins again. "
@@ -77,3 +78,11 @@ async def test_foreign_learner_timeout_names_the_learner_and_leaves_it(make_scen
     assert (code, outcome.outcome, scenario.applied) == ("ForeignLearnerTimeout", "failed", ["add"])
     assert url("foreign") in outcome.reason
     assert f"remove it with `memberflow remove {scenario.name} {scenario.added().id}`" in outcome.reason
+
+
+async def test_exec_is_not_told_to_delete_the_data_that_it_renames_itself(make_scenario):
+    """It tries again after a timeout, so a person who follows the advice would delete the next attempt's data."""
+    scenario = make_scenario(3, start_timeout="15s")
+    request = JoinRequest(cluster=scenario.name, name="etcd-9", peer_urls=(url("etcd-9"),), from_exec=True)
+    _, outcome = await failure(await scenario.start(request))
+    assert (outcome.outcome, "delete its data" in outcome.hint) == ("rolled-back", False), outcome
