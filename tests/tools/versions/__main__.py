@@ -2,7 +2,7 @@
 Run every operation on each supported etcd version, and on clusters that mix two adjacent minor versions.
 
 `make versions` takes about ten minutes, and prints one row per cluster. It exits with code 1 if a change did not have
-the expected outcome. With `--build`, it only builds the etcd binaries.
+the expected outcome. With `--build`, it only builds the etcd binaries and etcdctl that the tests use.
 """
 
 from __future__ import annotations
@@ -11,7 +11,8 @@ import argparse
 import sys
 
 from support.harness.core import Harness
-from support.harness.etcd_versions import MINORS, latest_binary
+from support.harness.etcd_tools import tool
+from support.harness.etcd_versions import MINORS, etcd_3_5_1, latest_binary
 from tools.environment import standalone_harness
 from tools.versions.scenarios import (
     MIXES,
@@ -64,6 +65,8 @@ def main() -> int:
     for minor in MINORS:
         latest_binary(minor)
     if parser.parse_args().build:
+        etcd_3_5_1()
+        tool("etcdctl")
         return 0
     lines = [format_row(HEADINGS), format_row(("---",) * len(HEADINGS))]
     print(*lines, sep="\n", flush=True)
