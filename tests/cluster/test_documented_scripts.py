@@ -96,7 +96,8 @@ def test_status_check_only_warns_about_an_unknown_uptime(harness):
 
 def test_status_check_writes_no_key_and_fails_on_an_alarm_or_without_quorum(harness):
     cluster = harness.cluster(2, fresh=True, stable=False)
-    cluster.single_use = True
+    cluster.single_use, cluster.policy = True, {"min_voters": 2}
+    harness.write_clusters_file()
     first, second = cluster.members
 
     def check(*args):
