@@ -59,7 +59,7 @@ def test_checksums_cover_every_artifact(dist):
 
 def test_documented_install_stops_on_checksum_mismatch(tmp_path):
     install = documented_command("install -D").replace("/usr/local/bin", str(tmp_path / "bin"))
-    file = tmp_path / install.split()[4]
+    file = tmp_path / install.replace("$(uname -m)", os.uname().machine).split()[4]
     file.write_text("another program")
     (tmp_path / "SHA256SUMS").write_text(f"{hashlib.sha256(b'the program').hexdigest()}  {file.name}\n")
     lines = f"{documented_command('sha256sum')}\n{install}"

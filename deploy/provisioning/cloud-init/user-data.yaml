@@ -71,7 +71,8 @@ write_files:
 runcmd:
   # cloud-init runs these lines as one script, which would otherwise continue after a checksum mismatch.
   - set -e
-  # Download the self-contained executable built by `make dist`. Copy its checksum from SHA256SUMS.
+  # Download the self-contained executable built by `make dist`. On Arm, use the one for aarch64.
+  # Copy its checksum from SHA256SUMS.
   - curl --fail --silent --show-error --location --output /usr/local/bin/memberflow https://packages.example/memberflow-0.1.0-linux-x86_64.pyz
   - echo "0000000000000000000000000000000000000000000000000000000000000000  /usr/local/bin/memberflow" | sha256sum --check
   - chmod 0755 /usr/local/bin/memberflow
