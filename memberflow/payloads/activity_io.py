@@ -112,6 +112,8 @@ class PreflightResult:
     is_conclusive: bool = False
     #: The number of voters before this change, or an earlier run of it, promoted the new member.
     voters_before: int = 0
+    #: The voters' client URLs before the member with `removed_id` was removed.
+    previous_voter_urls: tuple[str, ...] = ()
 
     @property
     def is_voter(self) -> bool:
