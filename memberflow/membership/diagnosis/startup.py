@@ -63,11 +63,12 @@ def diagnose_not_started(
     if isinstance(probe_result, MemberflowError):
         start = f"start etcd there with an empty data directory and {variables}"
         # A founding member's ID derives from its --initial-* flags, so an empty data directory gets the old ID again.
-        # A resumed replacement no longer knows the old member's peer URLs, and cannot rule that out.
+        fix = "replace --name and --initial-* in its unit with an EnvironmentFile=, run systemctl daemon-reload"
+        old_unit = f'etcd logs "permanently removed", {fix}, and empty its data directory again'
+        advice = (start, config_file, *_advice_on_exit(status, context), f"If {old_unit}")
+        # On the old member's machine, that is the likeliest cause. A resumed replacement no longer knows which that is.
         if context.old_member_id and set(context.old_peer_urls or context.peer_urls) & set(context.peer_urls):
-            fix = "delete the old --name and --initial-* flags from that machine's unit, and add an EnvironmentFile="
-            start = f'if etcd logs "permanently removed", {fix}\nIn any case, {start}'
-        advice = (start, config_file, *_advice_on_exit(status, context))
+            advice = (f"if {old_unit}", f"In any case, {start}", *advice[1:-1])
         return Reason(f"nothing responds at its peer URL ({probe_result})", "\n".join(advice))
     if probe_result != status.cluster_id:
         message = (
