@@ -136,7 +136,7 @@ def test_executable_deletes_unpacked_old_versions(dist, fresh_env, tmp_path):
 @pytest.mark.timeout(TIMEOUT)
 @pytest.mark.parametrize("version", ["3.9", "3.10", "3.15"])
 def test_executable_names_the_supported_pythons(dist, fresh_env, tmp_path, version):
-    """The command that it suggests works."""
+    """The command that it suggests works, and so does the documented way to select the interpreter permanently."""
     if not shutil.which("micromamba"):
         skip_unavailable("other Python versions come from conda-forge: install micromamba")
     create = ("create", "--yes", "--quiet", "--prefix", tmp_path / "python", "--override-channels", "-c", "conda-forge")
@@ -149,6 +149,11 @@ def test_executable_names_the_supported_pythons(dist, fresh_env, tmp_path, versi
     interpreter, executable = result.stderr.split("`")[1].split()
     (tmp_path / interpreter).symlink_to(Path(sys.executable).resolve())
     assert run(interpreter, executable, "--version", env=env).stdout.startswith(f"memberflow {VERSION}")
+    program = tmp_path / "bin" / "memberflow"
+    install = "\n".join(map(documented_command, ("install -D", f"{interpreter} -m zipapp")))
+    assert run("sh", "-ec", install.replace("/usr/local/bin/memberflow", str(program)), env=env, cwd=dist).code == 0
+    assert run(program, "--version", env=env).stdout.startswith(f"memberflow {VERSION}")
+    assert program.stat().st_mode & 0o777 == 0o755
 
 
 @pytest.mark.timeout(TIMEOUT)
@@ -314,7 +319,7 @@ def test_release_workflow_inserts_release_urls(dist, tmp_path):
     )
     assert files == {path.name for path in dist.iterdir() if path.suffix in (".pyz", ".whl")} | {"SHA256SUMS"}
     assert not re.search("FILES|VERSION|PAGES|IMAGE", texts[0])
-    assert pages == {"README.md", "CHANGELOG.md", "docs/runbook.md"}
+    assert pages == {"README.md", "CHANGELOG.md", "docs/provisioning.md", "docs/runbook.md"}
     assert texts[1].count(f"runbook_url: {repo_url}") == texts[1].count("runbook_url: ")
 
 
