@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+from contextlib import contextmanager
 
 import pytest
 
@@ -12,6 +13,14 @@ from support.harness.hosts import Hosts
 
 DENIED = "echo Operation not permitted >&2; exit 1"
 RUN_PROGRAM = 'while [ "$1" != sh ]; do shift; done; exec "$@"'
+
+
+@contextmanager
+def ends_with(outcome, match):
+    """Like `pytest.raises`, but an unexpected skip fails the test instead of skipping it."""
+    with pytest.raises(BaseException, match=match) as caught:
+        yield
+    assert caught.type is outcome
 
 
 @pytest.fixture
@@ -40,7 +49,7 @@ def test_denied_mount_is_tried_once_and_names_the_remedy(stand_in, outcome, tmp_
     stand_in("unshare", f'echo "$1 $2" >>{tmp_path}/attempts; {unshare}')
     stand_in("mount", DENIED)
     for _ in range(2):
-        with pytest.raises(outcome, match=r"not permitted.*apparmor_restrict_unprivileged_userns=0.*SYS_ADMIN"):
+        with ends_with(outcome, match=r"not permitted.*apparmor_restrict_unprivileged_userns=0.*SYS_ADMIN"):
             Hosts(tmp_path)
     assert (tmp_path / "attempts").read_text().splitlines() == ["--mount sh", "--mount --map-root-user"]
 
@@ -52,11 +61,11 @@ def test_mount_falls_back_to_a_user_namespace(stand_in):
 
 def test_strace_that_may_not_attach_names_the_remedy(stand_in, outcome):
     stand_in("strace", DENIED)
-    with pytest.raises(outcome, match=r"not permitted.*ptrace_scope=0.*SYS_PTRACE"), held_syscalls(os.getpid(), "sync"):
+    with ends_with(outcome, match=r"not permitted.*ptrace_scope=0.*SYS_PTRACE"), held_syscalls(os.getpid(), "sync"):
         pass
 
 
 def test_other_failure_of_strace_is_not_skipped(stand_in, outcome):
     stand_in("strace", "echo invalid system call >&2; exit 1")
-    with pytest.raises(AssertionError, match="invalid system call"), held_syscalls(os.getpid(), "sync"):
+    with ends_with(AssertionError, match="invalid system call"), held_syscalls(os.getpid(), "sync"):
         pass
