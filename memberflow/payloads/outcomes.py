@@ -53,7 +53,7 @@ class Outcome(BaseModel):
     voters: tuple[str, ...] = ()
     #: The client URLs that the voters advertise. Workers fall back to them if all configured endpoints are gone.
     voter_urls: tuple[str, ...] = ()
-    #: The same before the change, which an earlier run may have begun.
+    #: The same as of the first status check, or before an earlier run removed the old member.
     previous_voter_urls: tuple[str, ...] = ()
     #: The number of requests sent to etcd for each step, such as `add` or `promote`.
     attempts: dict[str, int] = {}
