@@ -42,6 +42,7 @@ class Scenario:
             "NAME": self.member.name,
             "ID": self.member_id,
             "URL": self.member.peer_url,
+            "join.env": f"{self.member.directory}.env",
         }
         running = self.cluster.harness.command(*(values.get(word, word) for word in command.split()), "--json")
         if "URL" in command:
@@ -130,7 +131,7 @@ def join_awaiting_start(cluster: Cluster) -> Scenario:
 
 SCENARIOS: dict[str, tuple[Callable[[Cluster], Scenario], str]] = {
     "join prod NAME": (abandoned_learner, "promoted"),
-    "join prod NAME --peer-url URL": (removed_member, "promoted"),
+    "join prod NAME --peer-url URL --env-file join.env": (removed_member, "promoted"),
     "remove prod ID": (unstarted_learner, "removed"),
     "remove prod ID --ignore-missing": (removed_member, "already-removed"),
     "replace prod ID NAME --peer-url URL": (voter_without_data, "replaced"),
