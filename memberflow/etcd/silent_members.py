@@ -81,7 +81,9 @@ def find_blocked(
             body = page(url, "/metrics", PAGE_TIMEOUT).body if metrics.timed_out else metrics.body
             # If the URL is a load balancer's, the metrics may have come from a different member.
             is_own = parsing.read_local_id(body) in ("", member_id)
-            blocked[member_id] = Blocked(url, parsing.read_is_defragmenting(body) if is_own else None)
+            is_defragmenting = parsing.read_is_defragmenting(body) if is_own else None
+            if is_defragmenting is not None or member_id not in blocked:  # keep what another of its URLs has shown
+                blocked[member_id] = Blocked(url, is_defragmenting)
     return blocked, bool(successful(statuses))
 
 

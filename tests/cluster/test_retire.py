@@ -3,11 +3,15 @@
 from __future__ import annotations
 
 import shutil
+from contextlib import closing
 
+from memberflow.local.processes import free_port
 from memberflow.membership.reasons.failures import Failure
-from support.faults.disks import hung_disk
+from support.checks.member_states import states
+from support.faults.disks import held_syscalls, hung_disk
 from support.harness.core import eventually, follower
 from support.harness.exec import boot, logs, lose_disk, votes
+from support.harness.relay import Fault, Relay
 
 
 def retire(cluster, name, *options):
@@ -45,6 +49,26 @@ def test_a_leader_with_a_hung_disk_is_retired(harness):
         assert retire(cluster, leader.name, "--timeout", "50s") == (0, [leader_id])
     leader.kill()
     assert list(cluster.roles().values()) == ["voter"] * 2
+
+
+def test_a_voter_with_a_hung_disk_is_retired_although_a_load_balancer_leads_to_it(harness):
+    """Only the `/metrics` at its own URL shows that it is not being defragmented, and so will not recover."""
+    cluster = harness.cluster(fresh=True)
+    cluster.single_use = True
+    leader, voter = cluster.leader(), follower(cluster)
+    voter_id, balancer = cluster.id_of(voter), Relay(free_port(), voter.client_port)
+    balancer.inject(Fault("GET /metrics", "refuse", times=None))
+    balancer.start()
+    cluster.cleanups.append(balancer.stop)
+    cluster.endpoints_override = [f"http://127.0.0.1:{balancer.port}"]
+    harness.write_clusters_file()
+    assert states(harness, cluster)[voter.name] == "healthy"
+    with held_syscalls(voter.process.pid, "fdatasync", f"-P{voter.directory / 'data/member/snap/db'}"):
+        with closing(cluster.client(leader)) as client:
+            client.put("key", "value")
+        eventually(lambda: states(harness, cluster)[voter.name] != "healthy", "the commit to block the database")
+        assert retire(cluster, voter.name, "--timeout", "40s") == (0, [voter_id])
+    voter.kill()
 
 
 def test_a_voter_whose_peer_port_is_blocked_is_retired(harness):
