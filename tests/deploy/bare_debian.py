@@ -37,14 +37,24 @@ def copy_repository(folder: Path) -> None:
 class BareDebian:
     """A minimal Debian created by `debootstrap`. It shares the host's network."""
 
-    def __init__(self, folder: Path, suite: str) -> None:
+    def __init__(self, folder: Path) -> None:
         self.directory = folder
+
+    @classmethod
+    def bootstrap(cls, folder: Path, suite: str) -> BareDebian:
+        """Install this release into a new directory."""
         if os.geteuid() != 0 or not shutil.which("debootstrap", path=_PATH):
             skip_unavailable("a bare Debian needs root and debootstrap")
         command = ["debootstrap", "--variant=minbase", suite, str(folder), MIRROR]
         subprocess.run(command, check=True, capture_output=True, timeout=600, env={"PATH": _PATH})
         for name in ("resolv.conf", "hosts"):
             shutil.copy(f"/etc/{name}", folder / "etc" / name)
+        return cls(folder)
+
+    def copy(self, folder: Path) -> BareDebian:
+        """Return a copy of the system in a new directory."""
+        subprocess.run(["cp", "--archive", self.directory, folder], check=True, timeout=600)
+        return BareDebian(folder)
 
     def install(self, *packages: str) -> CommandResult:
         """Install packages as root."""

@@ -6,6 +6,7 @@ import os
 import shutil
 import subprocess
 from contextlib import closing
+from functools import cache
 from uuid import uuid4
 
 import pytest
@@ -50,11 +51,18 @@ def dist(tmp_path_factory):
 
 
 @pytest.fixture(scope="session")
-def bare_debian(tmp_path_factory, request):
-    """Yield a minimal Debian system. The oldest supported release is the default."""
-    debian = BareDebian(tmp_path_factory.mktemp("bare") / "debian", getattr(request, "param", SUITES[0]))
-    yield debian
-    shutil.rmtree(debian.directory)
+def new_debian(tmp_path_factory):
+    """Yield a function that returns an untouched minimal Debian. Each release is bootstrapped once, and then copied."""
+    folder = tmp_path_factory.mktemp("debian")
+    original = cache(lambda suite: BareDebian.bootstrap(folder / suite, suite))
+    yield lambda suite: original(suite).copy(folder / uuid4().hex)
+    shutil.rmtree(folder)
+
+
+@pytest.fixture(scope="module")
+def bare_debian(new_debian, request):
+    """Return a minimal Debian that only this module's tests change. The oldest supported release is the default."""
+    return new_debian(getattr(request, "param", SUITES[0]))
 
 
 @pytest.fixture(scope="session")
@@ -92,8 +100,9 @@ def docker(engine_address):
 
 
 @pytest.fixture(scope="session")
-def base_image(docker, bare_debian, tmp_path_factory):
+def base_image(docker, new_debian, tmp_path_factory):
     """Yield the name of a minimal Debian image with the packages that the Dockerfile requires."""
+    bare_debian = new_debian(SUITES[0])
     assert bare_debian.install("python3", "python3-venv", "ca-certificates").code == 0
     bare_debian.trust_proxy()
     archive = tmp_path_factory.mktemp("base") / "base.tar"

@@ -58,7 +58,7 @@ def install_commands(method, release_url):
     return [*install_uv, uv_install.replace("uv tool", "pipx") if method == "pipx" else uv_install, "memberflow demo"]
 
 
-@pytest.mark.parametrize("bare_debian", SUITES, indirect=True, scope="session")
+@pytest.mark.parametrize("bare_debian", SUITES, indirect=True, scope="module")
 @pytest.mark.parametrize("method", REQUIRED_PACKAGES)
 @pytest.mark.timeout(3 * TIMEOUT)
 def test_new_user_installs_and_replaces_dead_member(cluster, bare_debian, dist, tmp_path, method):
