@@ -155,6 +155,7 @@ def nodes(host, kubeadm):
         text = documented_blocks("The clusters file", "toml")[0].replace(
             "/etc/kubernetes", f"{first.root}/etc/kubernetes"
         )
+        text = re.sub(r"cluster_id = .*\n", "", text)  # the example's ID is not this cluster's
         host.harness.more_tables = f"{text}[clusters.k8s.policy]\nmin_voters = 1\n"
         host.harness.write_clusters_file()
         new.copy_etcd_ca(first)
