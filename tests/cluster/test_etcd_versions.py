@@ -21,7 +21,7 @@ def etcd_3_4():
 
 @pytest.fixture(scope="module")
 def etcd_3_5():
-    return etcd_versions.etcd_3_5_1()
+    return etcd_versions.old_binary("3.5.1")
 
 
 def accepted_removals(cluster):

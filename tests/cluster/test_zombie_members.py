@@ -10,7 +10,7 @@ from memberflow.membership.reasons.failures import Failure
 from support.checks.member_states import assert_refused
 from support.harness.core import eventually, follower
 from support.harness.etcd_tools import tool
-from support.harness.etcd_versions import etcd_3_5_1, latest_binary, patch_version
+from support.harness.etcd_versions import latest_binary, old_binary, patch_version
 from support.harness.relay import Fault
 
 ZOMBIE_ID = "abcdef0123456789"
@@ -82,7 +82,7 @@ def test_zombie_is_neither_counted_nor_removed_without_http(harness):
 
 def test_new_member_that_lists_zombies_is_rolled_back(harness):
     """A 3.6 member receives a 3.5 database in a snapshot, and lists the zombies before it is promoted."""
-    cluster = harness.cluster(binary=etcd_3_5_1(), flags=("--snapshot-count=5",))
+    cluster = harness.cluster(binary=old_binary("3.5.1"), flags=("--snapshot-count=5",))
     for member in cluster.members:
         plant_zombie(member)
     assert ZOMBIE_ID not in cluster.roles()  # 3.5 reads its member list from the v2 store

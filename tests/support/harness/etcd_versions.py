@@ -11,6 +11,8 @@ from support.harness.etcd_tools import GO_MODULES, build_once, skip_unavailable
 
 #: The minor versions whose latest patch release is built from its Go module.
 MINORS = ("3.5", "3.6", "3.7")
+#: Old patch releases that people still run, each of which has known bugs. They are built from their Go modules too.
+OLD_RELEASES = ("3.5.1", "3.5.4", "3.6.3", "3.6.5", "3.6.9")
 
 
 def etcd_3_4() -> Path:
@@ -32,9 +34,9 @@ def etcd_3_4() -> Path:
     return binary
 
 
-def etcd_3_5_1() -> Path:
-    """Return etcd 3.5.1, which has several known bugs, built from its Go module and cached."""
-    return build_once("etcd", "3.5.1", GO_MODULES / "etcd351")
+def old_binary(release: str) -> Path:
+    """Return the etcd binary of one of the OLD_RELEASES, built from its Go module and cached."""
+    return build_once("etcd", release, _module(release))
 
 
 def patch_version(minor: str) -> str:
@@ -49,5 +51,5 @@ def latest_binary(minor: str) -> Path:
     return build_once("etcd", patch_version(minor), _module(minor))
 
 
-def _module(minor: str) -> Path:
-    return GO_MODULES / f"etcd{minor.replace('.', '')}"
+def _module(version: str) -> Path:
+    return GO_MODULES / f"etcd{version.replace('.', '')}"

@@ -12,7 +12,7 @@ import sys
 
 from support.harness.core import Harness
 from support.harness.etcd_tools import tool
-from support.harness.etcd_versions import MINORS, etcd_3_5_1, latest_binary
+from support.harness.etcd_versions import MINORS, latest_binary, old_binary
 from tools.environment import standalone_harness
 from tools.versions.scenarios import (
     MIXES,
@@ -65,7 +65,7 @@ def main() -> int:
     for minor in MINORS:
         latest_binary(minor)
     if parser.parse_args().build:
-        etcd_3_5_1()
+        old_binary("3.5.1")
         tool("etcdctl")
         return 0
     lines = [format_row(HEADINGS), format_row(("---",) * len(HEADINGS))]
