@@ -1,17 +1,23 @@
-"""A member behind a DNS name is found at its new address, as after the restart of a pod."""
+"""A DNS name or a load balancer may lead elsewhere on a new connection, as after the restart of a pod."""
 
 from __future__ import annotations
 
 import subprocess
 import sys
 import time
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
 
 import pytest
+from stub_members import stub_voter
 
+from memberflow.etcd.client import EtcdClient
+from memberflow.etcd.connection import host_and_port
 from memberflow.etcd.rpc import MIN_CONNECTION_AGE
 from memberflow.local.etcd_cluster import bootstrap
 from memberflow.local.processes import free_port
+from memberflow.membership.etcd import ConnectionConfig
+from memberflow.membership.reasons.errors import ClusterUnreachable, WrongCluster
+from support.faults.latency import Latency
 from support.harness.member import Member
 from support.harness.mount_namespace import unshare_mount
 
@@ -72,3 +78,19 @@ def test_first_status_check_after_restart_succeeds(etcd_binary, tmp_path, addres
         member.wait_until_serving()
         time.sleep(MIN_CONNECTION_AGE)
         assert check_status() == "ok"
+
+
+@pytest.mark.parametrize(
+    ("cluster_id", "error"), [(0xC0FFEE, ClusterUnreachable), (0xBAD, WrongCluster)], ids=["stalled", "other cluster"]
+)
+def test_failed_status_check_reconnects_to_the_address_of_a_load_balancer(monkeypatch, cluster_id, error):
+    """The connection to the first backend stays open, and the client knows no other URL yet."""
+    monkeypatch.setattr("memberflow.etcd.rpc.MIN_CONNECTION_AGE", 0)
+    useless = stub_voter(cluster_id, 0xA, MemberList="etcdserver: request timed out")
+    healthy = stub_voter(0xC0FFEE, 0xB)
+    with closing(Latency(host_and_port(useless.url)[1])) as balancer, closing(useless), closing(healthy):
+        etcd = EtcdClient(ConnectionConfig((f"http://127.0.0.1:{balancer.port}",), cluster_id="c0ffee"))
+        with pytest.raises(error):
+            etcd.check_status()
+        balancer.upstream = host_and_port(healthy.url)[1]
+        assert etcd.check_status().readers == ("b",)

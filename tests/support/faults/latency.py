@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import suppress
-from functools import partial
 from threading import Thread
 
 from memberflow.local.processes import free_port
@@ -14,16 +13,18 @@ class Latency:
     """
     Forwards `port` to `upstream`, and adds `round_trip` seconds, which a test may change at any time.
 
+    A change of `upstream` affects only new connections, as at a load balancer.
+
     The TCP handshake costs a round trip too, and so does every doubling of the window in TCP's slow start.
     """
 
     def __init__(self, upstream: int) -> None:
-        self.port, self.round_trip = free_port(), 0.0
+        self.port = free_port()
+        self.upstream = upstream
+        self.round_trip = 0.0
         self._loop = asyncio.new_event_loop()
         self._stop = asyncio.Event()
-        server = self._loop.run_until_complete(
-            asyncio.start_server(partial(self._relay, upstream), "127.0.0.1", self.port)
-        )
+        server = self._loop.run_until_complete(asyncio.start_server(self._relay, "127.0.0.1", self.port))
         self._thread = Thread(target=self._loop.run_until_complete, args=(self._serve(server),), daemon=True)
         self._thread.start()
 
@@ -41,10 +42,10 @@ class Latency:
             await asyncio.gather(*tasks)
         server.close()
 
-    async def _relay(self, upstream: int, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    async def _relay(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         await asyncio.sleep(self.round_trip)
         with suppress(OSError):
-            server_reader, server_writer = await asyncio.open_connection("127.0.0.1", upstream)
+            server_reader, server_writer = await asyncio.open_connection("127.0.0.1", self.upstream)
             await asyncio.gather(self._pump(reader, server_writer), self._pump(server_reader, writer))
         writer.close()
 

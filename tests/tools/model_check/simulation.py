@@ -104,6 +104,9 @@ class Simulation:
             return Page(timed_out=body is Kind.DeadlineExceeded)
         return Page(body.encode(), "Thu, 01 Jan 2026 00:00:00 GMT")
 
+    def reconnect(self, urls: Iterable[str]) -> list[str]:
+        return []
+
     def resolve_again(self, urls: Iterable[str]) -> list[str]:
         return []
 
