@@ -16,6 +16,8 @@ from memberflow.local.processes import free_port
 from support.harness.core import dead_follower
 from support.harness.secure_cluster import PASSWORD, SecureCluster
 
+WITH_PASSWORD = DetectedEtcd("the ETCDCTL_* variables", ("http://10.0.0.11:2379",), username="root", password="ours")
+
 
 @pytest.fixture(scope="module")
 def cluster(etcd_binary, tmp_path_factory):
@@ -162,15 +164,63 @@ def test_restore_keeps_concurrent_edit(tmp_path):
     assert file.read_text() == both
 
 
-def test_password_file_of_another_entry_is_not_overwritten(tmp_path):
+@pytest.mark.parametrize("spelling", ["{}/prod.password", "prod.password", "./prod.password"])
+def test_password_file_of_another_entry_is_not_overwritten(tmp_path, spelling):
     """A renamed entry still refers to the password file of its old name."""
     file, password = tmp_path / "clusters.toml", tmp_path / "prod.password"
     password.write_text("theirs")
-    file.write_text(before := f'[clusters.main]\npassword_file = "{password}"\n')
-    detected = DetectedEtcd("the ETCDCTL_* variables", ("http://10.0.0.11:2379",), username="root", password="ours")
+    file.write_text(before := f'[clusters.main]\npassword_file = "{spelling.format(tmp_path)}"\n')
     with pytest.raises(CommandError, match="already used by another cluster"):
-        ClusterEntry(file, "prod", before, detected).write(detected)
+        ClusterEntry(file, "prod", before, WITH_PASSWORD).write(WITH_PASSWORD)
     assert (file.read_text(), password.read_text()) == (before, "theirs")
+
+
+@pytest.mark.parametrize(
+    "line", ['password_file = "preprod.password"', 'password_file = "/elsewhere/prod.password"', "# prod.password"]
+)
+def test_similar_name_does_not_count_as_use_of_the_password_file(tmp_path, line):
+    file = tmp_path / "clusters.toml"
+    file.write_text(before := f"[clusters.preprod]\n{line}\n")
+    ClusterEntry(file, "prod", before, WITH_PASSWORD).write(WITH_PASSWORD)
+    assert (tmp_path / "prod.password").read_text() == WITH_PASSWORD.password
+
+
+def test_existing_password_file_is_replaced_only_by_a_verified_password(machine):
+    machine.file.parent.mkdir()
+    password = machine.file.with_name("prod.password")
+    password.write_text("earlier")
+    password.chmod(0o640)
+    mistyped = machine.run("setup", "prod", ETCDCTL_USER="root:wrong")
+    assert "cannot set up prod" in mistyped.stderr, mistyped
+    assert list(machine.file.parent.iterdir()) == [password]
+    assert password.read_text() == "earlier"
+    assert password.stat().st_mode & 0o777 == 0o640
+
+    assert machine.run("setup", "prod").code == 0
+    assert set(machine.file.parent.iterdir()) == {machine.file, password}
+    assert password.read_text() == PASSWORD
+    assert password.stat().st_mode & 0o777 == 0o600
+
+
+def test_existing_password_file_is_kept_if_the_entry_cannot_be_written(tmp_path):
+    file, password = tmp_path / "clusters.toml", tmp_path / "prod.password"
+    password.write_text("earlier")
+    entry = ClusterEntry(file, "prod", None, WITH_PASSWORD)
+    file.write_text("# from another process\n")
+    with pytest.raises(CommandError, match="modified by another process"):
+        entry.write(WITH_PASSWORD)
+    assert password.read_text() == "earlier"
+
+
+def test_hint_under_sudo_preserves_etcdctl_variables_without_passwords(machine):
+    """sudo logs the values of the variables that it preserves, and ETCDCTL_USER may contain a password."""
+    machine.env = {name: value for name, value in machine.env.items() if not name.startswith("ETCDCTL_")}
+    assert "sudo" not in machine.run("setup", "prod", SUDO_USER="").stderr
+    hint = machine.run("setup", "prod", SUDO_USER="alice").stderr
+    assert "sudo drops" in hint
+    [preserved] = re.findall(r"sudo --preserve-env=(\S+) memberflow setup prod", hint)
+    names = {name.removeprefix("ETCDCTL_") for name in preserved.split(",")}
+    assert names == {"ENDPOINTS", "DISCOVERY_SRV", "DISCOVERY_SRV_NAME", "CACERT", "CERT", "KEY"}
 
 
 def test_refresh_drops_removed_member_and_keeps_dead_one(harness):
