@@ -92,6 +92,8 @@ class Reachability:
     problem: Reason | None = None
     #: The etcd cluster ID, in hex. Empty if the cluster is unreachable.
     cluster_id: str = ""
+    #: The `cluster_id` in the clusters file. Empty if the entry has none.
+    configured_id: str = ""
     #: The client URLs configured in the clusters file.
     endpoints: tuple[str, ...] = ()
     #: None if the cluster is unreachable.

@@ -151,6 +151,13 @@ def test_setup_does_not_fall_back_to_recorded_urls(machine, cluster):
     result = machine.run("setup", "prod", ETCDCTL_ENDPOINTS=f"127.0.0.1:{free_port()}")
     assert (result.code, "Earlier changes reached a cluster named prod at" in result.stderr) == (1, True), result
     assert (first.client_url in result.stderr, machine.file.exists()) == (True, False), result
+    unverified = f'[clusters.prod]\nendpoints = ["https://127.0.0.1:{free_port()}"]\n'
+    unverified += "".join(f'{key} = "{getattr(cluster.access, key)}"\n' for key in ("ca", "cert", "key"))
+    unverified += f'username = "root"\npassword_file = "{cluster.access.password_file}"\n'
+    machine.file.write_text(unverified)
+    repeated = machine.run("setup", "prod")
+    assert "Earlier changes reached a cluster named prod at" in repeated.stderr, repeated
+    assert machine.file.read_text() == unverified
 
 
 def test_restore_keeps_concurrent_edit(tmp_path):

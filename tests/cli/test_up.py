@@ -132,7 +132,9 @@ def test_up_restarts_killed_processes_until_interrupted(harness, machine):
             lambda name=name, killed=killed: machine.processes().get(name, killed) != killed, f"{name} to restart"
         )
     checked = machine.run("doctor", "--json")
-    assert (checked.code, {entry["level"] for entry in checked.json["checks"]}) == (0, {"ok"}), checked
+    assert checked.code == 0, checked
+    findings = {entry["code"] for entry in checked.json["checks"] if entry["level"] != "ok"}
+    assert findings == {"ClusterIDMissing"}, checked  # the tests' entries are not written by `setup`
     other = machine.run("up", "--port", str(free_port()))
     assert (other.code, "(port: none)" in other.stderr) == (2, True), other
     up.interrupt()

@@ -12,6 +12,7 @@ from machine import Machine
 from rejecting_proxy import rejecting_proxy
 
 from memberflow.local.processes import free_port
+from memberflow.membership.reasons.codes import Code
 from support.harness.core import dead_follower
 from support.harness.relay import Relay
 
@@ -141,3 +142,34 @@ def test_setup_records_no_id_while_past_changes_cannot_be_listed(harness):
         env = {**harness.env, "TEMPORAL_ADDRESS": address, "MEMBERFLOW_CLUSTERS": str(harness.clusters_file)}
         result = harness.run("setup", cluster.name, "--refresh", env=env)
     assert (result.code, harness.clusters_file.read_text()) == (3, before), result
+
+
+def doctor_warnings(machine: Machine, code: Code) -> list[dict]:
+    return [check for check in machine.run("doctor", "--json").json["checks"] if check["code"] == code]
+
+
+@pytest.fixture
+def machine(harness):
+    machine = Machine(harness)
+    machine.file = machine.state / "clusters.toml"
+    machine.env["MEMBERFLOW_CLUSTERS"] = str(machine.file)
+    yield machine
+    machine.destroy()
+
+
+def test_repeated_setup_completes_an_entry_that_could_not_be_verified(harness, machine):
+    cluster = harness.cluster()
+    cluster_id = harness.run("status", cluster.name, "--json").json["status"]["cluster_id"]
+    setup = ("setup", "prod", "--endpoints", cluster.endpoints()[0])
+    unverified = machine.run(*setup, TEMPORAL_ADDRESS=f"127.0.0.1:{free_port()}")
+    assert "could not verify it" in unverified.stderr, unverified
+    [warning] = doctor_warnings(machine, Code.CLUSTER_ID_MISSING)
+    assert warning["level"] == "warn"
+    assert "`memberflow setup prod`" in warning["hint"]
+
+    repeated = machine.run(*setup)
+    assert repeated.code == 0, repeated
+    entry = tomllib.loads(machine.file.read_text())["clusters"]["prod"]
+    assert entry.get("cluster_id") == cluster_id
+    assert set(entry["endpoints"]) == set(cluster.endpoints())
+    assert doctor_warnings(machine, Code.CLUSTER_ID_MISSING) == []

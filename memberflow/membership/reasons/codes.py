@@ -183,6 +183,8 @@ class Code(StrEnum):
 
     #: The `endpoints` in the clusters file are outdated, or will be after this change.
     ENDPOINTS_OUTDATED = "EndpointsOutdated"
+    #: A cluster's entry has no `cluster_id`, so another cluster could be taken for it.
+    CLUSTER_ID_MISSING = "ClusterIDMissing"
     #: The clusters file has an error, and its last valid version is in use.
     CONFIGURATION_INVALID = "ConfigurationInvalid"
     #: A certificate has expired or expires within 30 days.
