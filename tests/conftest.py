@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import os
 import signal
+import tempfile
 from collections import Counter
 from contextlib import closing
+from pathlib import Path
 
 import pytest
 from docker import DockerClient
@@ -23,9 +26,22 @@ from support.harness.worker_process import WorkerProcess
 signal.signal(signal.SIGINT, signal.default_int_handler)
 signal.signal(signal.SIGHUP, signal.SIG_DFL)
 
+# A proxy is for downloads. The tests' own clients, such as curl and gRPC channels, must reach this machine directly.
+_EXEMPT_HOSTS = os.environ.get("no_proxy") or os.environ.get("NO_PROXY")
+os.environ["no_proxy"] = ",".join(filter(None, (_EXEMPT_HOSTS, "127.0.0.1,localhost")))
 
 # Test directories, slowest first. A slow file that starts last keeps one process busy while the others are idle.
 LONGEST_FIRST = ("guarantees", "sweep", "cluster", "deploy", "docker", "cli", "contract", "temporal", "etcd", "unit")
+
+
+def pytest_configure(config):
+    """Stop at once if the scripts that many tests write to their temporary directories could not be executed."""
+    directory = Path(config.option.basetemp).parent if config.option.basetemp else Path(tempfile.gettempdir())
+    if directory.exists() and os.statvfs(directory).f_flag & getattr(os, "ST_NOEXEC", 0):
+        raise pytest.UsageError(
+            f"the tests execute temporary files, but {directory} is mounted noexec. Use another directory with a short "
+            "path: `mkdir -p ~/tmp && TMPDIR=~/tmp make test`"
+        )
 
 
 def pytest_collection_modifyitems(items):

@@ -25,6 +25,8 @@ from support.harness.etcd_tools import skip_unavailable
 ROOT = Path(__file__).parents[2]
 # Seconds within which an interrupted demo must exit, since a user is waiting for the prompt.
 EXIT_TIMEOUT = 20
+# The demo talks only to this machine, so it must ignore a proxy even if loopback is not exempt.
+DEAD_PROXY = {"http_proxy": "http://127.0.0.1:1", "https_proxy": "http://127.0.0.1:1", "no_proxy": "", "NO_PROXY": ""}
 
 ETCD_STARTING = "Starting 3 etcd members"
 TEMPORAL_STARTING = "Starting a local Temporal dev server"
@@ -74,7 +76,7 @@ class Demo:
         marker = str(uuid4())
         self._marker = f"DEMO_MARK={marker}".encode()
         overrides = {**program_variables(), "DEMO_MARK": marker, "TMPDIR": str(directory)}
-        self.env = {**clean_environment(), **overrides}
+        self.env = {**clean_environment(), **overrides, **DEAD_PROXY}
         self.command = Command(self.env, "demo", *args, interpreter=True)
 
     @property

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import os
+import subprocess
+import sys
 from contextlib import contextmanager
 
 import pytest
@@ -69,3 +71,16 @@ def test_other_failure_of_strace_is_not_skipped(stand_in, outcome):
     stand_in("strace", "echo invalid system call >&2; exit 1")
     with ends_with(AssertionError, match="invalid system call"), held_syscalls(os.getpid(), "sync"):
         pass
+
+
+def test_run_stops_with_one_message_if_temporary_files_cannot_be_executed(tmp_path):
+    script = f'mount -t tmpfs -o noexec tmpfs {tmp_path} && exec "$@"'
+    command = [*mount_namespace.unshare_mount(), "sh", "-c", script, "sh", sys.executable, "-m", "pytest"]
+    env = {**os.environ, "TMPDIR": str(tmp_path)}
+    result = subprocess.run(
+        [*command, "--collect-only", __file__], env=env, capture_output=True, text=True, check=False
+    )
+    assert result.returncode == pytest.ExitCode.USAGE_ERROR, result
+    [message] = result.stderr.strip().splitlines()
+    assert "noexec" in message
+    assert "TMPDIR=" in message

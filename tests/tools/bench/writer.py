@@ -63,7 +63,8 @@ def steady_writes(ports: Sequence[int]) -> Iterator[list[Put]]:
             due += 1 / PUTS_PER_SECOND
         puts.extend(ended.get() for _ in futures)
 
-    with grpc.insecure_channel(target, [("grpc.lb_policy_name", "round_robin")]) as channel:
+    options = [("grpc.lb_policy_name", "round_robin"), ("grpc.enable_http_proxy", 0)]
+    with grpc.insecure_channel(target, options) as channel:
         writer = Thread(target=write, args=(channel,))
         writer.start()
         try:
