@@ -121,7 +121,8 @@ def check_state_directory(directory: Path) -> None:
         with TemporaryFile(dir=directory) as file:
             file.write(bytes(_MIN_FREE_BYTES))
     except OSError as error:
-        hint = "free up disk space, or set XDG_STATE_HOME to another directory (open changes stay in this one)"
+        remedy = "make yourself its owner" if isinstance(error, PermissionError) else "free up disk space"
+        hint = f"{remedy}, or set XDG_STATE_HOME to another directory (open changes stay in this one)"
         raise CommandError(USAGE, f"cannot write to {directory}: {error.strerror}", hint) from error
 
 

@@ -21,10 +21,13 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
-from typing import IO
+from typing import IO, TYPE_CHECKING
 
 from memberflow.client.errors import UNAVAILABLE, USAGE, CommandError
-from memberflow.settings import cache_dir
+from memberflow.settings import cache_dir, own_environment
+
+if TYPE_CHECKING:
+    from http.client import HTTPResponse
 
 Report = Callable[[str], None]
 Version = tuple[int, ...]
@@ -353,15 +356,26 @@ def store(source: Source, name: str, target: Path, report: Report) -> None:
         shutil.rmtree(work, ignore_errors=True)
 
 
+def open_url(url: str) -> HTTPResponse:
+    """Send a GET request, through the proxy that the environment names. Raises OSError or HTTPException."""
+    import ssl
+    from urllib.request import urlopen
+
+    context = ssl.create_default_context()
+    # Python 3.13 sets this flag, which rejects a CA without a key usage extension, as many company proxies have.
+    context.verify_flags &= ~ssl.VERIFY_X509_STRICT
+    response: HTTPResponse = urlopen(url, timeout=_SOCKET_TIMEOUT, context=context)
+    return response
+
+
 def _download(url: str, target: Path, report: Report) -> str:
     """Download a file, and return its SHA-256 digest."""
     from http.client import HTTPException
     from urllib.error import HTTPError
-    from urllib.request import urlopen
 
     digest, reported_at = hashlib.sha256(), time.monotonic()
     try:
-        with urlopen(url, timeout=_SOCKET_TIMEOUT) as response, target.open("wb") as file:
+        with open_url(url) as response, target.open("wb") as file:
             total = f" of {response.length / 1e6:.1f}" if response.length else ""
             while chunk := response.read1(1 << 20):
                 digest.update(chunk)
@@ -399,7 +413,7 @@ def _extract(archive: Path, name: str, target: Path) -> None:
 
 def _run(command: Sequence[str], report: Report, cwd: Path | None = None, env: Mapping[str, str] | None = None) -> None:
     """Run an installer or a compiler, and report the elapsed time. If it fails, the reason is the end of its output."""
-    started_at, output, env = time.monotonic(), None, {**os.environ, **(env or {})}
+    started_at, output, env = time.monotonic(), None, {**own_environment(), **(env or {})}
     with subprocess.Popen(
         command, cwd=cwd, env=env, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.STDOUT
     ) as process:

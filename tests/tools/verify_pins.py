@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 import sys
-from urllib.request import urlopen
 
-from memberflow.local.programs import PROGRAMS, Release
+from memberflow.local.programs import PROGRAMS, Release, open_url
 
 
 def mismatches(release: Release) -> list[str]:
     """Return one message for each pinned digest that differs from the published one."""
-    with urlopen(f"{release.url}/{release.checksums}", timeout=60) as response:
+    with open_url(f"{release.url}/{release.checksums}") as response:
         rows = [line.split() for line in response.read().decode().splitlines() if line.strip()]
     published = {file.removeprefix("*"): digest for digest, file in rows}
     return [

@@ -4,12 +4,15 @@ from __future__ import annotations
 
 import hashlib
 import io
+import os
 import re
+import ssl
 import sys
 import tarfile
 import threading
 import zipfile
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
 from dataclasses import replace
 from functools import partial
 from http.server import SimpleHTTPRequestHandler, ThreadingHTTPServer
@@ -17,6 +20,9 @@ from pathlib import Path
 from subprocess import CalledProcessError
 
 import pytest
+import trustme
+from cryptography import x509
+from cryptography.hazmat.primitives import hashes, serialization
 
 from memberflow.client.errors import UNAVAILABLE, USAGE, CommandError
 from memberflow.local import programs
@@ -130,17 +136,28 @@ class ReleaseSite(SimpleHTTPRequestHandler):
         super().send_header(keyword, sent_value)
 
 
-@pytest.fixture
-def online(sources):
-    """Return the same sources with a running release site."""
+@contextmanager
+def release_site(sources, tls=None):
+    """Serve the sources' release archives. `tls` is the server's SSL context."""
     server = ThreadingHTTPServer(("127.0.0.1", 0), partial(ReleaseSite, directory=sources.site))
+    if tls:
+        server.socket = tls.wrap_socket(server.socket, server_side=True)
     thread = threading.Thread(target=server.serve_forever, kwargs={"poll_interval": 0.01})
     thread.start()
-    sources.change_release(url=f"http://127.0.0.1:{server.server_port}")
-    yield sources
-    server.shutdown()
-    thread.join()
-    server.server_close()
+    sources.change_release(url=f"{'https' if tls else 'http'}://127.0.0.1:{server.server_port}")
+    try:
+        yield
+    finally:
+        server.shutdown()
+        thread.join()
+        server.server_close()
+
+
+@pytest.fixture
+def online(sources):
+    """Yield the same sources with a running release site."""
+    with release_site(sources):
+        yield sources
 
 
 # ---- Programs that are already there ----
@@ -366,3 +383,64 @@ def test_news_feed_is_disabled_if_the_cli_has_one(tmp_path):
 def test_deleted_database_requires_no_version(tmp_path):
     (tmp_path / "temporal.db-version").write_text("1.40\n")
     assert required_temporal(tmp_path) == TEMPORAL
+
+
+# ---- On a hardened machine ----
+
+
+def without_key_usage(ca):
+    """Return the certificate of a trustme CA in PEM, issued again without the key usage extension."""
+    original = x509.load_pem_x509_certificate(ca.cert_pem.bytes())
+    builder = x509.CertificateBuilder(
+        issuer_name=original.issuer,
+        subject_name=original.subject,
+        public_key=original.public_key(),
+        serial_number=original.serial_number,
+        not_valid_before=original.not_valid_before_utc,
+        not_valid_after=original.not_valid_after_utc,
+        extensions=[extension for extension in original.extensions if not isinstance(extension.value, x509.KeyUsage)],
+    )
+    key = serialization.load_pem_private_key(ca.private_key_pem.bytes(), None)
+    return builder.sign(key, hashes.SHA256()).public_bytes(serialization.Encoding.PEM)
+
+
+@pytest.fixture
+def strict_by_default(monkeypatch):
+    """Give every version of Python the default verification flags of 3.13."""
+    create_default_context = ssl.create_default_context
+
+    def create_strict_context():
+        context = create_default_context()
+        context.verify_flags |= ssl.VERIFY_X509_STRICT
+        return context
+
+    if sys.version_info < (3, 13):
+        monkeypatch.setattr(ssl, "create_default_context", create_strict_context)
+        monkeypatch.setattr(ssl, "_create_default_https_context", create_strict_context)
+
+
+@only_temporal
+@pytest.mark.parametrize("case", ["trusted", "another CA", "another host"])
+def test_download_accepts_a_trusted_ca_without_key_usage(sources, strict_by_default, monkeypatch, tmp_path, case):
+    """Company proxies often have such a CA. The chain and the host name are still verified."""
+    ca, tls = trustme.CA(), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    ca.issue_cert("other.example" if case == "another host" else "127.0.0.1").configure_cert(tls)
+    (tmp_path / "ca.pem").write_bytes(without_key_usage(trustme.CA() if case == "another CA" else ca))
+    monkeypatch.setenv("SSL_CERT_FILE", str(tmp_path / "ca.pem"))
+    sources.publish()
+    with release_site(sources, tls):
+        if case == "trusted":
+            assert sources.find() == sources.cached
+        else:
+            assert "CERTIFICATE_VERIFY_FAILED" in sources.error().message
+
+
+@only_temporal
+def test_installer_run_by_root_does_not_get_another_users_home(sources, monkeypatch, tmp_path):
+    """It keeps its own cache there."""
+    if os.geteuid() == 0:
+        os.chown(tmp_path, 65534, 65534)
+    monkeypatch.setattr(os, "geteuid", lambda: 0)
+    monkeypatch.setenv("HOME", str(tmp_path))
+    script(sources.bin / "micromamba", 'echo "home is $HOME."; exit 1')
+    assert f"home is {Path('~root').expanduser()}." in sources.error().message
