@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import fcntl
+import json
 import os
 import shutil
 import signal
@@ -73,6 +74,33 @@ def test_join_needs_only_a_clusters_file_and_survives_power_loss(harness, machin
     assert machine.run("down", "--json").json["stopped"] is True
     assert not machine.is_locked()
     assert machine.run("down", "--json").json["stopped"] is False
+
+
+def test_local_worker_serves_a_cluster_with_a_task_queue(harness, machine):
+    """In an emergency, the file is a copy of the shared workers'. The entry arrives while the worker is running."""
+    cluster = harness.cluster()
+    machine.write_clusters_file()
+    assert machine.run("up", "--detach").code == 0
+    machine.write_clusters_file(f'endpoints = {json.dumps(cluster.endpoints())}\ntask_queue = "site-a"')
+    checked = machine.run("doctor")
+    assert checked.code == 0, checked
+    new = cluster.new_member()
+    added = machine.run("join", "prod", new.name, "--peer-url", new.peer_url, "--until", "added")
+    assert added.code == 0, added
+    assert machine.run("cancel", "prod", new.name).code == 0
+
+
+def test_unreadable_password_file_hint_names_down(harness, machine):
+    """A worker keeps its groups. As root, the commands run without the capabilities that override permissions."""
+    password = machine.state / "password"
+    password.touch(mode=0)
+    machine.write_clusters_file(f'endpoints = ["http://127.0.0.1:1"]\nusername = "root"\npassword_file = "{password}"')
+    prefix = ["setpriv", "--bounding-set=-dac_override,-dac_read_search"] if os.geteuid() == 0 else []
+    for arguments in (["status", "prod"], ["doctor"], ["remove", "prod", "etcd-1"]):
+        command = [*prefix, sys.executable, "-m", "memberflow", *arguments, "--json"]
+        result = subprocess.run(command, env=machine.env, capture_output=True, text=True, timeout=120, check=False)
+        assert "Permission denied" in result.stdout, result
+        assert "`memberflow down`" in result.stdout, result
 
 
 def test_concurrent_joins_from_three_machines(harness, machines):
