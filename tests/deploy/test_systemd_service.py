@@ -73,6 +73,8 @@ def test_documented_systemd_service_works_and_uninstalls_without_leaving_a_secre
     shutil.copy(temporal_cli(), bare_debian.directory / "usr/local/bin/temporal")  # as on a machine without internet
     script = f"""
         trap 'rm /usr/local/bin/temporal' EXIT
+        umask 027
+        sed -i 's/^USERGROUPS_ENAB.*/USERGROUPS_ENAB no/' /etc/login.defs
         (cd {dist} && {documented_command("install -D")})
         memberflow setup prod
         memberflow down
@@ -108,6 +110,7 @@ def test_documented_systemd_service_works_and_uninstalls_without_leaving_a_secre
     assert {"LoadState=not-found", "ActiveState=inactive"} <= set(result.stdout.splitlines())
     assert files_containing(bare_debian, *secrets) == unrelated_files
     assert "memberflow" not in (bare_debian.directory / "etc/passwd").read_text()
+    assert "memberflow" not in (bare_debian.directory / "etc/group").read_text()
     assert list((bare_debian.directory / "etc/memberflow").iterdir()) == []
 
 
