@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Annotated
 
 from pydantic import FailFast, Field, field_validator
@@ -12,7 +12,9 @@ from memberflow.membership.config.strict_model import StrictModel
 from memberflow.membership.desired_state import PlannedChange
 from memberflow.membership.model.verdicts import Check, Wait
 from memberflow.membership.names import MAX_PEER_URLS, Name
+from memberflow.membership.reasons.reason import Reason
 from memberflow.payloads.ids import apply_id
+from memberflow.payloads.lock import LockState
 from memberflow.payloads.requests import (
     CLIENTS_UPDATED,
     ChangeRequest,
@@ -93,6 +95,11 @@ class CompareInput:
     voter_urls: tuple[str, ...] = ()
 
     @property
+    def is_first(self) -> bool:
+        """Whether this is the first comparison of the apply."""
+        return not self.cluster_id
+
+    @property
     def cluster(self) -> str:
         return self.request.cluster
 
@@ -112,6 +119,12 @@ class CompareResult:
     voter_urls: tuple[str, ...]
     #: Why the next change cannot be chosen yet, for example because of a leader election. None if it can.
     wait: Wait | None = None
+    #: The preflight checks of the first change. Only the first comparison runs them.
+    first_checks: tuple[Check, ...] = ()
+    #: The state of the cluster lock, as that change would find it.
+    lock: LockState = field(default_factory=LockState)
+    #: Those warnings in `checks` that are about the cluster's current state.
+    cluster_warnings: tuple[Reason, ...] = ()
 
 
 @dataclass(frozen=True)
@@ -121,3 +134,10 @@ class ApplyPlan:
     cluster: str
     steps: tuple[PlannedChange, ...]
     checks: tuple[Check, ...]
+    #: The checks of the first change, as in its own dry run. Empty if there is no change, or if the plan is refused.
+    first: tuple[Check, ...] = ()
+
+    @property
+    def all_checks(self) -> tuple[Check, ...]:
+        """The checks of the plan and of its first change, each once."""
+        return (*self.checks, *(check for check in self.first if check not in self.checks))

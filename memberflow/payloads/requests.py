@@ -254,6 +254,12 @@ class PlanRequest(StrictModel):
         REQUESTS[self.operation].model_validate(self.request)
         return self
 
+    @classmethod
+    def of(cls, change: ChangeRequest, revision_conflicts: tuple[tuple[str, str], ...] = ()) -> Self:
+        """Return the request for the preflight of a change."""
+        fields = change.model_dump(mode="json")
+        return cls(operation=change.operation, request=fields, revision_conflicts=revision_conflicts)
+
     @property
     def change(self) -> ChangeRequest:
         return REQUESTS[self.operation].model_validate(self.request)

@@ -10,7 +10,7 @@ import pytest
 from temporalio import workflow
 from temporalio.worker import UnsandboxedWorkflowRunner, Worker
 
-from memberflow.cli.dry_run import check_first_change, fetch_apply_plan
+from memberflow.cli.dry_run import fetch_apply_plan
 from memberflow.client.change_status import read_change_status
 from memberflow.client.inspect import probe
 from memberflow.payloads.apply import ApplyRequest
@@ -62,7 +62,6 @@ async def test_plan_with_unknown_operation_and_verdict_can_be_read(temporal, set
     plan = await fetch_apply_plan(temporal, settings, request)
     assert [(step.operation, step.what) for step in plan.steps] == [("unknown", "Demote etcd-1")]
     assert [(check.verdict.kind, check.verdict.message) for check in plan.checks] == [("unknown", "spread the voters")]
-    assert await check_first_change(temporal, settings, request, plan) == ()
 
 
 async def test_change_in_unknown_stage_can_be_followed(temporal, settings):

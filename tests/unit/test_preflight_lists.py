@@ -11,8 +11,7 @@ from memberflow.membership.config.allow import Allow
 from memberflow.membership.config.policy import Policy
 from memberflow.membership.model.requested_change import RequestedChange
 from memberflow.membership.model.verdicts import Refuse
-from memberflow.membership.preflight.checks import run_preflight
-from memberflow.membership.preflight.facts import Facts, OtherChanges
+from memberflow.membership.preflight.facts import OtherChanges
 from memberflow.membership.reasons.codes import Code
 from memberflow.membership.reasons.failures import Failure
 from memberflow.membership.rules.cluster import refuse_changed_id
@@ -67,6 +66,6 @@ def test_preflight_reports_the_failure_tolerance():
 
 def test_peer_url_that_etcd_spells_differently_is_named_and_must_be_allowed_too():
     listed, allow = ("http://etcd-9.test:2380",), Allow(peer_urls=("http://10.0.0.0/24:2380",))
-    checks = run_preflight(Facts("prod", JOIN, cluster(), Policy(), None, "", listed, listed, allow=allow))
+    checks = preflight_checks(cluster(), JOIN, Policy(), listed_peer_urls=listed, peer_urls=listed, allow=allow)
     verdicts = [check.verdict for check in checks if listed[0] in check.verdict.message and check.name != "join"]
     assert [(verdict.kind, verdict.code) for verdict in verdicts] == [("ok", ""), ("refuse", Failure.NOT_ALLOWED)]
