@@ -1,17 +1,23 @@
-"""A change whose workflow task keeps failing, as it may after the workers are downgraded."""
+"""Changes whose workflow task or activity keeps failing, as after a downgrade of the workers or because of a bug."""
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import Any
 
+import pytest
 from temporalio import workflow
 from temporalio.worker import Worker
 
 from memberflow.cli.progress import describe_progress
 from memberflow.client.change_status import read_change_status
 from memberflow.client.control import cancel_pending_error
-from memberflow.client.errors import UNAVAILABLE
+from memberflow.client.errors import UNAVAILABLE, CommandError
+from memberflow.client.inspect import inspect
+from memberflow.membership.reasons.codes import Code
+from memberflow.membership.reasons.failures import Failure
 from memberflow.payloads.ids import change_id
+from memberflow.settings import read_settings
 from support.fake_etcd.scenarios import until
 
 
@@ -38,3 +44,33 @@ async def test_failing_workflow_task_is_not_reported_as_a_missing_worker(tempora
         error = cancel_pending_error(status)
         assert (error.code, "if a newer version started this change" in error.hint) == (UNAVAILABLE, True)
         await join.terminate()
+
+
+def fail_with_a_bug(*_args, **_kwargs):
+    raise ValueError("not enough values to unpack" + "." * 5000)
+
+
+async def test_change_names_the_bug_in_its_activity_and_continues_after_the_fix(make_scenario):
+    scenario = make_scenario(3)
+    scenario.auto_start_learner()
+    scenario.etcd.check_status = fail_with_a_bug
+    join = await scenario.join()
+
+    async def failing_status():
+        status = await read_change_status(scenario.client, join)
+        return status if status.wait_code == Code.STATUS_CHECK_FAILING else None
+
+    status = await until(failing_status, "the preflight to fail")
+    assert "ValueError: not enough values to unpack" in status.waiting_for
+    assert "a bug in memberflow" in status.waiting_for
+    del scenario.etcd.check_status
+    assert (await join.result()).outcome == "promoted"
+
+
+async def test_inspection_names_the_bug_in_its_activity(make_scenario):
+    scenario = make_scenario(3)
+    scenario.etcd.check_status = fail_with_a_bug
+    with pytest.raises(CommandError) as caught:
+        await inspect(scenario.client, replace(read_settings(), task_queue=scenario.queue), scenario.name)
+    assert caught.value.reason_code == Failure.ACTIVITY_FAILED
+    assert "ValueError: not enough values to unpack" in caught.value.message

@@ -103,7 +103,7 @@ class Failure(StrEnum):
     APPLY_INTERRUPTED = "ApplyInterrupted"
     #: An apply stopped because another client reverted one of its completed changes.
     UNDONE_BY_OTHERS = "UndoneByOthers"
-    #: An activity failed with an unexpected error.
+    #: An activity failed with an unexpected error, which is a bug. The worker's log has the traceback.
     ACTIVITY_FAILED = "ActivityFailed"
 
     # ---- Timed out ----
