@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import Any
 
 import pytest
 from temporalio.client import WorkflowFailureError, WorkflowHandle
 from temporalio.exceptions import ApplicationError
 
+from memberflow.membership.model.status import ClusterStatus
 from memberflow.payloads.apply import ApplyRequest, DesiredMember
 from memberflow.payloads.ids import apply_id
 from memberflow.payloads.outcomes import Outcome
@@ -73,3 +75,15 @@ async def wait_for_learner(scenario: Scenario) -> FakeMember:
         return next((m for m in scenario.cluster.members.values() if m.is_learner), None)
 
     return await until(learner, "the learner")
+
+
+def alter_status(scenario: Scenario, *, version: str = "3.7.1", has_plaintext_auth: bool = False) -> None:
+    """Make every status check report what the fake cluster does not model."""
+    check_status = scenario.etcd.check_status
+
+    def check_and_alter(*args: Any, **kwargs: Any) -> ClusterStatus:
+        status = check_status(*args, **kwargs)
+        statuses = {member_id: replace(s, version=version) for member_id, s in status.statuses.items()}
+        return replace(status, statuses=statuses, has_plaintext_auth=has_plaintext_auth)
+
+    scenario.etcd.check_status = check_and_alter
