@@ -2,15 +2,24 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import replace
+from typing import TypeVar
 
 from memberflow.membership.model.requested_change import RequestedChange
 from memberflow.membership.model.verdicts import Check, first_refusal
 from memberflow.membership.preflight.checks import run_preflight
 from memberflow.membership.preflight.facts import ClusterFacts, Facts
+from memberflow.membership.reasons.reason import Reason
 from memberflow.membership.rules.clients import check_clients
 from memberflow.membership.rules.endpoints import check_endpoints_after_apply, check_new_members_reachable
+from memberflow.membership.rules.old_member import command_for
+
+ReasonT = TypeVar("ReasonT", bound=Reason)
+
+# How the hints of the rules suggest the options of `remove` and `replace`.
+_SUGGESTED_OPTIONS = re.compile(r"use (?:(--force)|`(--[^`]+)`)")
 
 
 def check_changes_together(cluster_facts: ClusterFacts, changes: Collection[RequestedChange]) -> Iterable[Check]:
@@ -28,6 +37,14 @@ def check_changes_together(cluster_facts: ClusterFacts, changes: Collection[Requ
     yield from check_endpoints_after_apply(status, cluster_facts.endpoints, old_member_ids)
 
 
+def check_first_change(facts: Facts) -> tuple[Check, ...]:
+    """Return all preflight checks of the first change, with hints for an operator who has run `apply`."""
+    return tuple(
+        Check(check.name, suggest_command(check.verdict, facts.cluster, facts.request, is_next=True))
+        for check in run_preflight(facts)
+    )
+
+
 def check_each_change(first: Facts, changes: Mapping[str, RequestedChange]) -> Iterable[Check]:
     """
     Yield the refusal of the first change that would fail its preflight, so that an apply does not stop halfway.
@@ -39,5 +56,18 @@ def check_each_change(first: Facts, changes: Mapping[str, RequestedChange]) -> I
         if position > 0:
             facts = facts.predict_next(change)
         if refusal := first_refusal(run_preflight(facts)):
+            refusal = suggest_command(refusal, facts.cluster, change, is_next=position == 0)
             yield Check("list", replace(refusal, message=f"{description}: {refusal.message}"))
             return
+
+
+def suggest_command(reason: ReasonT, cluster: str, change: RequestedChange, *, is_next: bool) -> ReasonT:
+    """
+    Make a hint that suggests options such as --force, which `apply` lacks, suggest the whole command for the change.
+
+    `is_next` is false if other planned changes have to be made before this one.
+    """
+    action = "run" if is_next else "make the preceding changes one by one and then run"
+    command = command_for(cluster, change, change.old)
+    hint = _SUGGESTED_OPTIONS.sub(lambda match: f"{action} `{command} {match[1] or match[2]}`", reason.hint)
+    return replace(reason, hint=hint)
