@@ -122,6 +122,8 @@ class Code(StrEnum):
     CHECKING_STATUS = "CheckingStatus"
     #: Status checks are failing, and are being retried.
     STATUS_CHECK_FAILING = "StatusCheckFailing"
+    #: A dry run found that the same change is already running, so the command would attach to it.
+    ALREADY_RUNNING = "AlreadyRunning"
     #: Another change holds the cluster lock.
     QUEUED = "Queued"
     #: The cluster lock is in its grace period, because its last holder was terminated.
