@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 import shlex
+from collections.abc import Iterable
 from dataclasses import dataclass, field, replace
 from typing import Any
 
@@ -67,6 +68,13 @@ def remember_command_line(ctx: Any, args: list[str]) -> None:
 def command_line_text(**arguments: str) -> str:
     """Return this process's command line, quoted for a shell, with the given positional arguments replaced."""
     return str(replace(_current.line, arguments=_current.line.arguments | arguments))
+
+
+def piped_command_line_text(lines: Iterable[str], option: str) -> str:
+    """Return this process's command line as a pipeline, in which `option` reads these lines from standard input."""
+    command = replace(_current.line, options=_current.line.options | {option: "-"})
+    printf = shlex.join(["printf", r"%s\n", *lines])
+    return f"{printf} | {command}"
 
 
 def keep_options(hint: str) -> str:

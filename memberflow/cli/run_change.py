@@ -90,7 +90,7 @@ async def start_and_follow(
     connection: tuple[Client, Settings],
     request: ChangeRequest | ApplyRequest,
     env_writer: MemberEnvWriter,
-    attach_command: str,
+    rerun_command: str,
     *,
     no_wait: bool = False,
     until_added: str | None = None,
@@ -100,8 +100,8 @@ async def start_and_follow(
     """
     Start the change or attach to it, follow it, print the result, and return the exit code.
 
-    `attach_command` is suggested if the wait ends before every env file has been written. If `until_added` names a new
-    member, the wait ends as soon as that member can be started.
+    `rerun_command` repeats the user's command. It is suggested if an apply times out, or if the wait ends before every
+    env file has been written. If `until_added` names a new member, the wait ends as soon as that member can be started.
     """
     client, settings = connection
     invocation.start_state = StartState.IN_DOUBT
@@ -131,12 +131,12 @@ async def start_and_follow(
             await check_existing_voter(client, settings, end.cluster, end.member, end.member_id or "")
         env_writer.warn_unwritten()
     if status and status.end and status.end.failure in TIMEOUTS and isinstance(request, ApplyRequest):
-        end = status.end.model_copy(update={"hint": f"{status.end.hint}: `{attach_command}`"})
+        end = status.end.model_copy(update={"hint": f"{status.end.hint}: `{rerun_command}`"})
         status = replace(status, end=end)
     elif status:
         status = replace(status, cli_options=cli_options or status.cli_options)
     has_unwritten_files = env_writer.files.keys() - env_writer.written.keys()
-    return print_result(status, attach_command if has_unwritten_files else None, omit=display.printed_warnings)
+    return print_result(status, rerun_command if has_unwritten_files else None, omit=display.printed_warnings)
 
 
 async def follow_on_terminal(

@@ -3,6 +3,9 @@
 from __future__ import annotations
 
 import json
+import shlex
+import subprocess
+import sys
 from typing import Any
 
 import pytest
@@ -218,6 +221,24 @@ def test_apply_stops_at_failed_change_and_rerun_resumes(harness, tmp_path):
     rerun.start_member(members[1])
     result = rerun.command.wait()
     assert (result.code, added_names(result.json)) == (0, [members[1].name]), result
+
+
+def test_apply_from_stdin_suggests_a_command_that_resumes_it_after_a_timeout(harness):
+    cluster = harness.cluster()
+    cluster.policy = {"start_timeout": "1s"}
+    harness.write_clusters_file()
+    new = cluster.new_member()
+
+    def run_in_shell(command: str) -> dict:
+        script = f'memberflow() {{ {shlex.quote(sys.executable)} -m memberflow "$@"; }}; {command}'
+        result = subprocess.run(["sh", "-c", script], env=harness.env, capture_output=True, timeout=120, check=False)
+        return json.loads(result.stdout)
+
+    outcome = run_in_shell(f"echo {new.name} {new.peer_url} | memberflow apply {cluster.name} --from - --json")
+    assert outcome["failure"] == "StartTimeout"
+    suggested = outcome["hint"].split("`")[-2]
+    plan = run_in_shell(f"{suggested} --dry-run")
+    assert [step["what"] for step in plan["steps"]] == [f"Add {new.name}"]
 
 
 URL_A, URL_B = "http://127.0.0.1:1", "http://127.0.0.1:2"
