@@ -3,19 +3,28 @@
 from __future__ import annotations
 
 import json
-from dataclasses import replace
+from contextlib import suppress
+from dataclasses import dataclass, replace
+from itertools import product
 
 import pytest
-from apply_scenarios import request, start_apply, wait_for_learner
+from apply_scenarios import alter_status, auto_start_members, request, start_apply, wait_for_learner
+from temporalio.client import WorkflowFailureError
 
+from activities import preflight
 from memberflow.cli import dry_run
 from memberflow.cli.terminal import output_mode
 from memberflow.client.errors import DONE, USAGE, CommandError
+from memberflow.client.outcomes import exit_code, read_final_outcome
+from memberflow.client.runs import describe_run
+from memberflow.membership.config.allow import Allow
 from memberflow.membership.reasons.codes import Code
+from memberflow.membership.reasons.etcd_errors import EtcdError, Kind
 from memberflow.payloads.apply import ApplyRequest
+from memberflow.payloads.outcomes import Outcome
 from memberflow.payloads.requests import ChangeRequest, JoinRequest, RemoveRequest, ReplaceRequest
 from memberflow.settings import read_settings
-from support.fake_etcd.scenarios import url, wait_until_queued
+from support.fake_etcd.scenarios import Scenario, url, wait_until_queued
 
 
 @pytest.fixture
@@ -70,3 +79,136 @@ async def test_dry_run_of_a_running_apply_says_that_it_would_attach(make_scenari
     await assert_would_attach(plan, request(scenario, "etcd-1", "etcd-2", "etcd-4"))
     with pytest.raises(CommandError, match="already running with a different request"):
         await plan(request(scenario, "etcd-1", "etcd-2", "etcd-5"))
+
+
+# ---- Generated clusters ----
+
+
+@dataclass(frozen=True)
+class Case:
+    """A cluster, and a change of its last voter or of the new member etcd-9."""
+
+    operation: str
+    size: int
+    condition: str
+
+
+CONDITIONS = (
+    "healthy",
+    "old etcd",
+    "last voter down",
+    "other voter down",
+    "other voter diverged",
+    "password without TLS",
+    "password without TLS, host listed",
+    "password without TLS, host allowed",
+    "only endpoint is the last voter",
+    "operation not allowed",
+    "no permission",
+)
+OPERATIONS = ("join", "remove", "replace")
+SIZES = (3, 4, 5)
+# Every operation meets every condition, and every condition and operation meets every size.
+CASES = [
+    Case(operation, SIZES[(i + j) % len(SIZES)], condition)
+    for (i, operation), (j, condition) in product(enumerate(OPERATIONS), enumerate(CONDITIONS))
+]
+
+
+def deny_access() -> None:
+    raise EtcdError(Kind.PermissionDenied, "etcdserver: permission denied", "PERMISSION_DENIED")
+
+
+@pytest.fixture
+def build(make_scenario, fake_worker, monkeypatch):
+    """Return a function that builds the cluster of a case."""
+    clusters, _ = fake_worker
+    endpoints: dict[str, tuple[str, ...]] = {}
+    monkeypatch.setattr(clusters, "endpoints", lambda name: endpoints.get(name, ()))
+    monkeypatch.setattr(preflight, "RECHECK_DELAY", 0)
+
+    def build_scenario(case: Case) -> Scenario:
+        scenario = make_scenario(case.size)
+        auto_start_members(scenario)
+        last = scenario.member(f"etcd-{case.size}")
+        endpoints[scenario.name] = tuple(member.row.client_urls[0] for member in scenario.cluster.voters())
+        if case.condition.startswith("password without TLS"):
+            alter_status(scenario, has_plaintext_auth=True)
+        match case.condition:
+            case "old etcd":
+                alter_status(scenario, version="3.5.16")
+            case "last voter down":
+                scenario.cluster.kill(last.id)
+            case "other voter down":
+                scenario.cluster.kill(scenario.member("etcd-2").id)
+            case "other voter diverged":
+                scenario.member("etcd-2").revision_offset = -5
+            case "password without TLS, host listed":
+                endpoints[scenario.name] += ("http://etcd-9:2379",)
+            case "password without TLS, host allowed":
+                clusters.allows[scenario.name] = Allow(peer_urls=(url("etcd-9"),))
+            case "only endpoint is the last voter":
+                endpoints[scenario.name] = last.row.client_urls
+            case "operation not allowed":
+                clusters.allows[scenario.name] = Allow(operations=tuple(set(OPERATIONS) - {case.operation}))
+            case "no permission":
+                scenario.etcd.check_access = deny_access
+        return scenario
+
+    return build_scenario
+
+
+def as_change(scenario: Scenario, case: Case) -> ChangeRequest:
+    new_member = {"name": "etcd-9", "peer_urls": (url("etcd-9"),)}
+    match case.operation:
+        case "join":
+            return JoinRequest(cluster=scenario.name, **new_member)
+        case "remove":
+            return RemoveRequest(cluster=scenario.name, member=f"etcd-{case.size}")
+    return ReplaceRequest(cluster=scenario.name, old=f"etcd-{case.size}", **new_member)
+
+
+def as_member_list(case: Case) -> list[str]:
+    kept = case.size if case.operation == "join" else case.size - 1
+    added = [] if case.operation == "remove" else ["etcd-9"]
+    return [*(f"etcd-{number}" for number in range(1, kept + 1)), *added]
+
+
+def codes(output: dict, verdict: str) -> list[str]:
+    """Return the codes of a dry run's checks with this verdict, in order and without repetitions."""
+    checks = (*output["checks"], *output.get("first", ()))
+    return list(dict.fromkeys(check["code"] for check in checks if check["verdict"] == verdict))
+
+
+async def outcome_of(scenario: Scenario, handle) -> Outcome:
+    with suppress(WorkflowFailureError):
+        await handle.result()
+    return await read_final_outcome(scenario.client, await describe_run(scenario.client, handle))
+
+
+@pytest.mark.parametrize("case", CASES, ids=lambda case: f"{case.operation}, {case.size} voters, {case.condition}")
+async def test_apply_of_one_step_agrees_with_the_command(build, plan, case):
+    for_change = build(case)
+    for_apply = build(case)
+    change_code, change_plan = await plan(as_change(for_change, case))
+    apply_code, apply_plan = await plan(request(for_apply, *as_member_list(case)))
+    assert apply_code == change_code
+    assert apply_plan["verdict"] == change_plan["verdict"]
+    if change_plan["verdict"] != "refuse":  # the checks stop at a refusal
+        assert set(codes(apply_plan, "warn")) == set(codes(change_plan, "warn"))
+    if change_plan["verdict"] == "wait":  # neither would end
+        assert codes(apply_plan, "wait") == codes(change_plan, "wait")
+        return
+
+    change = await for_change.start(as_change(for_change, case))
+    apply = await start_apply(for_apply, *as_member_list(case))
+    change_outcome = await outcome_of(for_change, change)
+    apply_outcome = await outcome_of(for_apply, apply)
+    assert exit_code(change_outcome) == change_code
+    assert exit_code(apply_outcome) == change_code
+    assert change_outcome.failure == next(iter(codes(change_plan, "refuse")), None)
+    assert apply_outcome.failure == next(iter(codes(apply_plan, "refuse")), None)
+    assert sorted(apply_outcome.warning_codes) == sorted(change_outcome.warning_codes)
+    assert set(change_outcome.warning_codes) <= set(codes(apply_plan, "warn"))
+    is_list_too_short = len(as_member_list(case)) < 3  # which an apply reports before anything else
+    assert apply_outcome.failure == ("TooFewVoters" if is_list_too_short else change_outcome.failure)

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import asyncio
+from dataclasses import replace
 
 import pytest
 from temporalio import activity
 
+from activities import preflight
 from memberflow.membership.reasons.codes import Code
 from memberflow.membership.reasons.etcd_errors import AUTH_ERRORS, EtcdError, Kind
 from memberflow.payloads.requests import RemoveRequest
@@ -243,6 +245,18 @@ async def test_member_removed_while_its_removal_is_queued(make_scenario):
         ("already-removed", removed_id),
         ("removed", other_id),
     ]
+
+
+async def test_preflight_checks_again_before_it_refuses_because_the_member_lists_differ(make_scenario, monkeypatch):
+    """For a moment after a removal, a voter may still list the member."""
+    scenario = make_scenario(3)
+    monkeypatch.setattr(preflight, "RECHECK_DELAY", 0)
+    check_status = scenario.etcd.check_status
+    conflicts = [("etcd-2 still lists etcd-4",)]
+    scenario.etcd.check_status = lambda: replace(check_status(), list_conflicts=conflicts.pop() if conflicts else ())
+    removal = await scenario.start(RemoveRequest(cluster=scenario.name, member="etcd-4", ignore_missing=True))
+    assert (await removal.result()).outcome == "already-removed"
+    assert not conflicts
 
 
 async def test_removal_queued_during_a_replacement_is_evaluated_with_the_lock(make_scenario):
