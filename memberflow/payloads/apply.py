@@ -136,8 +136,3 @@ class ApplyPlan:
     checks: tuple[Check, ...]
     #: The checks of the first change, as in its own dry run. Empty if there is no change, or if the plan is refused.
     first: tuple[Check, ...] = ()
-
-    @property
-    def all_checks(self) -> tuple[Check, ...]:
-        """The checks of the plan and of its first change, each once."""
-        return (*self.checks, *(check for check in self.first if check not in self.checks))

@@ -108,7 +108,7 @@ CONDITIONS = (
 )
 OPERATIONS = ("join", "remove", "replace")
 SIZES = (3, 4, 5)
-# Every operation meets every condition, and every condition and operation meets every size.
+# Pairwise: any two of an operation, a size and a condition occur together.
 CASES = [
     Case(operation, SIZES[(i + j) % len(SIZES)], condition)
     for (i, operation), (j, condition) in product(enumerate(OPERATIONS), enumerate(CONDITIONS))
@@ -180,6 +180,10 @@ def codes(output: dict, verdict: str) -> list[str]:
     return list(dict.fromkeys(check["code"] for check in checks if check["verdict"] == verdict))
 
 
+def warning_codes(output: dict) -> list[str]:
+    return sorted(check["code"] for check in output["checks"] if check["verdict"] == "warn")
+
+
 async def outcome_of(scenario: Scenario, handle) -> Outcome:
     with suppress(WorkflowFailureError):
         await handle.result()
@@ -195,7 +199,7 @@ async def test_apply_of_one_step_agrees_with_the_command(build, plan, case):
     assert apply_code == change_code
     assert apply_plan["verdict"] == change_plan["verdict"]
     if change_plan["verdict"] != "refuse":  # the checks stop at a refusal
-        assert set(codes(apply_plan, "warn")) == set(codes(change_plan, "warn"))
+        assert warning_codes(apply_plan) == warning_codes(change_plan)
     if change_plan["verdict"] == "wait":  # neither would end
         assert codes(apply_plan, "wait") == codes(change_plan, "wait")
         return
@@ -209,6 +213,6 @@ async def test_apply_of_one_step_agrees_with_the_command(build, plan, case):
     assert change_outcome.failure == next(iter(codes(change_plan, "refuse")), None)
     assert apply_outcome.failure == next(iter(codes(apply_plan, "refuse")), None)
     assert sorted(apply_outcome.warning_codes) == sorted(change_outcome.warning_codes)
-    assert set(change_outcome.warning_codes) <= set(codes(apply_plan, "warn"))
+    assert set(change_outcome.warning_codes) <= set(warning_codes(apply_plan))
     is_list_too_short = len(as_member_list(case)) < 3  # which an apply reports before anything else
     assert apply_outcome.failure == ("TooFewVoters" if is_list_too_short else change_outcome.failure)
