@@ -35,14 +35,15 @@ AS_NOBODY = ("setpriv", "--reuid=65534", "--regid=65534", "--clear-groups", "--i
 AS_NOBODY = (*AS_NOBODY, "--ambient-caps=+dac_read_search")
 SYSTEMCTL_STUB = """#!/bin/sh
 [ $1 = --no-block ] && shift
+unit={directory}/${{2%.service}}
 case $1 in
     show)
-        [ -e /proc/$(cat {pid} || echo none)/cwd ] && state=active || state=inactive
-        printf 'LoadState=loaded\\nActiveState=%s\\nExecStart={{ argv[]=%s }}\\n' $state "$(cat {exec_start})" ;;
-    is-enabled) [ -e {pid} ] && echo enabled || exit 1 ;;
+        [ -e /proc/$(cat $unit.pid || echo none)/cwd ] && state=active || state=inactive
+        printf 'LoadState=loaded\\nActiveState=%s\\nExecStart={{ argv[]=%s }}\\n' $state "$(cat $unit.exec-start)" ;;
+    is-enabled) [ -e $unit.pid ] && echo enabled || exit 1 ;;
     start)
-        TEMPORAL_ADDRESS={temporal} setsid $(cat {exec_start}) >>{log} 2>&1 &
-        echo $! >{pid} ;;
+        TEMPORAL_ADDRESS={temporal} setsid $(cat $unit.exec-start) >>$unit.log 2>&1 &
+        echo $! >$unit.pid ;;
 esac
 """
 
@@ -64,44 +65,61 @@ def ansible(tools, tmp_path_factory, request):
     return install_collection(tools, request.param, tmp_path_factory.mktemp("collections"))
 
 
-class Playbook:
-    """Runs the collection's playbook with the local machine as its only host."""
+class Unit:
+    """A member's unit, as the stub systemctl sees it. It starts etcd through `memberflow exec`."""
 
-    def __init__(self, ansible, host, cluster, member):
-        self.ansible, self.host, self.name = ansible, host, member.name
-        self.home = host.directory / "home"
-        self.home.mkdir()
-        shutil.chown(self.home, 65534, 65534)
-        systemctl = host.directory / "bin" / "systemctl"
-        systemctl.parent.mkdir()
-        self.exec_start, self.pid_file = host.directory / "exec-start", host.directory / "etcd.pid"
+    def __init__(self, name, host, cluster, member):
+        self.exec_start = host.directory / f"{name}.exec-start"
+        self.pid_file = host.directory / f"{name}.pid"
+        self.data_dir = host.directory / f"{name}.data"
         self.etcd_command = (
-            f"{member.binary} --name={member.name} --data-dir={host.directory}/data "
+            f"{member.binary} --name={member.name} --data-dir={self.data_dir} "
             f"--listen-peer-urls={member.peer_url} --initial-advertise-peer-urls={member.peer_url} "
             f"--listen-client-urls={member.client_url} --advertise-client-urls={member.advertised}"
         )
         memberflow = Path(sys.executable).with_name("memberflow")
         self.exec_start.write_text(f"{memberflow} exec {cluster.name} -- {self.etcd_command}")
-        paths = {"exec_start": self.exec_start, "pid": self.pid_file, "log": host.directory / "etcd.log"}
-        systemctl.write_text(SYSTEMCTL_STUB.format(temporal=host.harness.server.address, **paths))
-        systemctl.chmod(0o755)
         cluster.cleanups.append(lambda: host.kill_pid_in(self.pid_file))
+
+
+class Playbook:
+    """Runs the collection's playbook. Every host of the inventory is the local machine."""
+
+    def __init__(self, ansible, host, cluster, member):
+        self.ansible = ansible
+        self.host = host
+        self.cluster = cluster
+        self.home = host.directory / "home"
+        self.home.mkdir()
+        shutil.chown(self.home, 65534, 65534)
+        systemctl = host.directory / "bin" / "systemctl"
+        systemctl.parent.mkdir()
+        systemctl.write_text(SYSTEMCTL_STUB.format(temporal=host.harness.server.address, directory=host.directory))
+        systemctl.chmod(0o755)
         self.sudoers = host.directory / "sudoers"
         self.sudoers.write_text(
             f'Defaults secure_path="{host.directory}/bin:/usr/sbin:/usr/bin:/sbin:/bin"\n'
             "nobody ALL=(ALL) NOPASSWD: ALL\n"
         )
-        self.host_vars = {
-            "ansible_connection": "local",
-            "ansible_python_interpreter": sys.executable,
-            "member_cluster": cluster.name,
-            "member_peer_urls": [member.peer_url],
-        }
+        self.unit = Unit("etcd", host, cluster, member)
+        self.hosts = {member.name: {"member_peer_urls": [member.peer_url]}}
+
+    def add_host(self, member):
+        """Add another host to the inventory. It shares the machine, so its unit needs another name."""
+        Unit(member.name, self.host, self.cluster, member)
+        self.hosts[member.name] = {"member_peer_urls": [member.peer_url], "member_service": member.name}
 
     def run(self, *options, command=PLAYBOOK_COMMAND, **variables):
         inventory = yaml.safe_load(INVENTORY)
         [documented_vars] = inventory["etcd"]["hosts"].values()
-        inventory["etcd"]["hosts"] = {self.name: {**documented_vars, **self.host_vars, **variables}}
+        variables |= {
+            "ansible_connection": "local",
+            "ansible_python_interpreter": sys.executable,
+            "member_cluster": self.cluster.name,
+        }
+        inventory["etcd"]["hosts"] = {
+            name: documented_vars | host_vars | variables for name, host_vars in self.hosts.items()
+        }
         (self.home / "inventory.yml").write_text(yaml.safe_dump(inventory))
         env = {
             **self.host.env,
@@ -145,13 +163,33 @@ def test_playbook_adds_and_removes_member(ansible, host, harness):
     assert "changed=0" in second_run.stdout, second_run
 
     member_id = cluster.id_of(new)
-    host.kill_pid_in(playbook.pid_file)
+    host.kill_pid_in(playbook.unit.pid_file)
     restarted = playbook.run()
     assert (restarted.code, cluster.id_of(new)) == (0, member_id), restarted
 
     removed = playbook.run(member_state="absent")
     assert removed.code == 0, removed
     assert new.name not in host.voters(cluster)
+
+
+@pytest.mark.parametrize("ansible", ["2.19"], indirect=True, scope="session")
+def test_playbook_grows_cluster_from_three_to_five(ansible, host, harness):
+    """The second join waits for the first one's lock, so the first host must be started before that."""
+    cluster = harness.cluster()
+    cluster.single_use = True
+    fourth = cluster.new_member()
+    fifth = cluster.new_member()
+    playbook = Playbook(ansible, host, cluster, fourth)
+    playbook.add_host(fifth)
+
+    grown = playbook.run()
+    assert grown.code == 0, grown
+    assert len(host.voters(cluster)) == 5
+    assert cluster.sent("MemberRemove") == [], "a join was rolled back"
+
+    second_run = playbook.run()
+    assert second_run.code == 0, second_run
+    assert second_run.stdout.count("changed=0") == 2, second_run
 
 
 @pytest.mark.parametrize("is_replacement", [False, True], ids=["join", "replaces"])
@@ -162,9 +200,9 @@ def test_documented_play_adds_member_without_exec(is_replacement, ansible, host,
     old, new = follower(cluster), cluster.new_member()
     playbook = Playbook(ansible, host, cluster, new)
     env_file, unit = host.directory / "join.env", host.directory / "unit.sh"
-    etcd = re.sub(r" --(name|initial-\S+)=\S+", "", playbook.etcd_command)
+    etcd = re.sub(r" --(name|initial-\S+)=\S+", "", playbook.unit.etcd_command)
     unit.write_text(f"set -a && . {env_file} && exec {etcd}")
-    playbook.exec_start.write_text(f"sh {unit}")
+    playbook.unit.exec_start.write_text(f"sh {unit}")
     play = PLAY.replace("/etc/etcd/join.env", str(env_file))
     if is_replacement:
         play = play.replace("        peer_urls:", f'        replaces: "{cluster.id_of(old)}"\n        peer_urls:')
@@ -183,9 +221,9 @@ def test_documented_play_adds_member_without_exec(is_replacement, ansible, host,
 def test_playbook_requires_a_unit_with_exec(ansible, host, harness):
     cluster = harness.cluster()
     playbook = Playbook(ansible, host, cluster, cluster.new_member())
-    playbook.exec_start.write_text(playbook.etcd_command)
+    playbook.unit.exec_start.write_text(playbook.unit.etcd_command)
     failed = playbook.run()
-    assert (failed.code, len(cluster.member_list()), playbook.pid_file.exists()) == (2, 3, False), failed
+    assert (failed.code, len(cluster.member_list()), playbook.unit.pid_file.exists()) == (2, 3, False), failed
 
 
 @pytest.mark.parametrize("is_explicit", [False, True], ids=["by-exec", "member_replaces"])
