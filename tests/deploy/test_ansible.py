@@ -217,6 +217,11 @@ def test_documented_play_adds_member_without_exec(is_replacement, ansible, host,
     second_run = playbook.run(command=PLAY_COMMAND)
     assert (second_run.code, "changed=0" in second_run.stdout) == (0, True), second_run
 
+    host.kill_pid_in(playbook.unit.pid_file)
+    while_down = playbook.run(command=PLAY_COMMAND)
+    assert while_down.code == 2, while_down
+    assert "could not be verified as healthy" in while_down.stdout, while_down
+
 
 def test_playbook_requires_a_unit_with_exec(ansible, host, harness):
     cluster = harness.cluster()
@@ -244,6 +249,26 @@ def test_playbook_replaces_reinstalled_host(is_explicit, ansible, host, harness)
     assert replaced.code == 0, replaced
     assert cluster.id_of(reinstalled) != old_id
     assert len(host.voters(cluster)) == 3
+
+
+@pytest.mark.parametrize("ansible", ["2.19"], indirect=True, scope="session")
+def test_playbook_waits_for_member_while_member_replaces_is_still_set(ansible, host, harness):
+    """The inventory keeps the ID of an earlier replacement, and the host then loses its data."""
+    cluster = harness.cluster()
+    cluster.single_use = True
+    old_id = cluster.id_of(follower(cluster))
+    new = cluster.new_member()
+    playbook = Playbook(ansible, host, cluster, new)
+    replaced = playbook.run(member_replaces=old_id)
+    assert replaced.code == 0, replaced
+
+    lost_id = cluster.id_of(new)
+    host.kill_pid_in(playbook.unit.pid_file)
+    shutil.rmtree(playbook.unit.data_dir)
+    later_run = playbook.run(member_replaces=old_id)
+    assert later_run.code == 0, later_run
+    assert cluster.id_of(new) != lost_id
+    assert new.name in host.voters(cluster)
 
 
 def test_playbook_moves_only_voter_with_clients_updated(ansible, host, harness):

@@ -194,8 +194,10 @@ def main() -> None:
         module.exit_json(changed=diff["before"] != diff["after"], diff=diff)
     until_args = ["--until", "added"] if params["state"] == "present" and params["until"] == "added" else []
     output = run_memberflow(module, *change_args, *until_args, "--timeout", params["timeout"])
+    was_replaced = output["outcome"] == "replaced" and not output["attempts"]
+    was_voter = output["outcome"] == "already-voter" or was_replaced
     # With `until: added`, the caller has yet to start etcd, so a voter that is down is only a warning.
-    if output["outcome"] == "already-voter" and not output["verified"] and not until_args:
+    if was_voter and not output.get("verified") and not until_args:
         message = (
             f"{params['name']} is already a voter, but could not be verified as healthy. If its data directory is "
             f"intact, start etcd with it. If the data is lost, {replace_hint(output['member_id'])}"
@@ -207,8 +209,7 @@ def main() -> None:
         operation = output["workflow_id"].split(":")[2]
         env_args = ["env", params["cluster"], params["name"], "--operation", operation]
         extra_results["member_env"] = run_memberflow(module, *env_args)
-    was_replaced = output["outcome"] == "replaced" and not output["attempts"]
-    changed = output["outcome"] not in ("already-voter", "already-removed") and not was_replaced
+    changed = not was_voter and output["outcome"] != "already-removed"
     module.exit_json(changed=changed, outcome=output["outcome"], diff=diff, **extra_results)
 
 

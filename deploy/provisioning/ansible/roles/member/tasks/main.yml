@@ -19,6 +19,7 @@
     until: added
   delegate_to: "{{ member_runner }}"
   become: false
+  register: member_change
 
 - name: Start etcd
   ansible.builtin.systemd_service:
@@ -35,7 +36,8 @@
     cluster: "{{ member_cluster }}"
     name: "{{ member_name }}"
     peer_urls: "{{ member_peer_urls }}"
-    replaces: "{{ member_replaces }}"
+    # Repeating a replacement that an earlier run has completed would conflict with the one that `exec` may start.
+    replaces: "{{ member_replaces if member_change is changed else omit }}"
     clients_updated: "{{ member_clients_updated }}"
   delegate_to: "{{ member_runner }}"
   become: false
