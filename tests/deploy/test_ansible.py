@@ -284,7 +284,7 @@ def test_playbook_moves_only_voter_with_clients_updated(ansible, host, harness):
     assert allowed.code == 0, allowed
 
 
-def run_restart_playbook(ansible, host, cluster, **variables):
+def run_restart_playbook(ansible, host, cluster, *options, **variables):
     """Run the playbook with one local host per member. Programs in the host's directory take precedence."""
     variables |= {"ansible_connection": "local", "ansible_python_interpreter": sys.executable}
     hosts = {member.name: {"member_service": member.name} for member in cluster.members}
@@ -296,7 +296,7 @@ def run_restart_playbook(ansible, host, cluster, **variables):
         "HOME": str(host.directory),
         "LC_ALL": "C.UTF-8",
     }
-    return host.run(*shlex.split(RESTART_COMMAND), cwd=host.directory, timeout=600, **env)
+    return host.run(*shlex.split(RESTART_COMMAND), *options, cwd=host.directory, timeout=600, **env)
 
 
 @pytest.mark.parametrize("is_gated", [True, False], ids=["gated", "control"])
@@ -329,3 +329,18 @@ def test_rolling_restart_ends_at_first_host_that_may_not_be_stopped(ansible, hos
     assert (result.code, "not OK to stop etcd-2" in result.stdout) == (2, True), result
     assert "(--min-uptime)" not in result.stdout, result
     assert rollout.restarted == [path.name for path in host.directory.glob("etcd-?")] == ["etcd-1"]
+
+
+def test_rolling_restart_of_some_hosts_fails_if_etcd_does_not_return(ansible, host, harness):
+    """`--limit` leaves out the first host. The other's member is down, and its unit does not start it."""
+    cluster = harness.cluster()
+    cluster.single_use = True
+    restarted = cluster.members[1]
+    restarted.kill()
+    systemctl = host.directory / "systemctl"
+    systemctl.write_text("#!/bin/sh\nprintf 'LoadState=loaded\\nActiveState=inactive\\n'\n")
+    systemctl.chmod(0o755)
+    eventually(lambda: host.run("memberflow", "ok-to-stop", cluster.name, restarted.name).code == 0, "a yes", 120)
+    result = run_restart_playbook(ansible, host, cluster, f"--limit={restarted.name}", member_stop_timeout="5s")
+    assert result.code == 2, result
+    assert f"{restarted.name} is down" in result.stdout.partition("Wait until every voter is healthy")[2], result

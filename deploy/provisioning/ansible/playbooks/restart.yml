@@ -45,8 +45,9 @@
         no_block: true
       become: true
 
+# Every host runs the check, because --limit may leave out any of them, and they may belong to different clusters.
 - name: Verify the end of the rollout
-  hosts: etcd[0]
+  hosts: etcd
   gather_facts: false
   tasks:
     - name: Wait until every voter is healthy
