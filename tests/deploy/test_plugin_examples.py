@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import socket
 import subprocess
 import sys
@@ -130,6 +131,22 @@ def test_command_without_key_reports_missing_key(encrypted, cluster, tmp_path):
     )
     other_keys.write_text(new_key() + (tmp_path / "payload.keys").read_text())
     assert encrypted.start(*watch, PAYLOAD_KEYS=str(other_keys)).wait().code == 5
+
+
+def test_commands_work_after_each_step_of_documented_key_rotation(encrypted, cluster, tmp_path):
+    """The worker is restarted only where a step says so."""
+    key_file = tmp_path / "payload.keys"
+    old = key_file.read_text()
+    new = new_key()
+    steps = re.findall(r"^\d\. (.*)", (PLUGINS / "encryption.py").read_text(), re.MULTILINE)
+    for step, keys in zip(steps, (old + new, new + old, new), strict=True):
+        key_file.write_text(keys)
+        status = encrypted.start("status", cluster.name).wait()
+        assert status.code == 0, f"{step}: {status}"
+        if "restart the workers" in step:
+            encrypted.worker.stop()
+            encrypted.worker.start()
+            eventually(lambda: encrypted.start("status", cluster.name).wait().code == 0, "the restarted worker")
 
 
 def test_worker_ignores_past_changes_it_cannot_decrypt(encrypted, harness, cluster, tmp_path):
