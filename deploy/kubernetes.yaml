@@ -60,7 +60,8 @@ spec:
         - name: worker
           # Replace this with the name in your registry. Add the digest (NAME@sha256:...) to pin the image.
           image: memberflow:0.1.0
-          args: ["worker", "--metrics=0.0.0.0:9464"]
+          # Without a host, the worker listens on both IPv4 and IPv6.
+          args: ["worker", "--metrics=:9464"]
           ports:
             - name: metrics
               containerPort: 9464

@@ -3,11 +3,20 @@
 from __future__ import annotations
 
 import asyncio
+import re
+import socket
 from contextlib import AsyncExitStack
+from pathlib import Path
+
+import pytest
 
 from memberflow.local.processes import free_port
 from memberflow.monitoring import endpoint
 from memberflow.monitoring.endpoint import serve_http
+from memberflow.settings import read_settings
+from support.harness.etcd_tools import skip_unavailable
+
+MANIFEST = Path(__file__).parents[2] / "deploy" / "kubernetes.yaml"
 
 
 async def healthy():
@@ -18,9 +27,9 @@ async def broken():
     raise KeyError("a bug")
 
 
-async def get(port, path):
+async def get(port, path, host="127.0.0.1"):
     """Return the status code and the body of a GET request."""
-    reader, writer = await asyncio.open_connection("127.0.0.1", port)
+    reader, writer = await asyncio.open_connection(host, port)
     writer.write(f"GET {path} HTTP/1.1\r\nHost: x\r\n\r\n".encode())
     head, _, body = (await reader.read()).partition(b"\r\n\r\n")
     writer.close()
@@ -34,6 +43,18 @@ async def test_paths_are_routed_to_handlers():
         assert await get(port, "/healthz?verbose") == (200, "ok\n")
         assert await get(port, "/metrics") == (503, "internal error: KeyError\n")
         assert await get(port, "/") == (404, "not found; available paths: /healthz, /metrics\n")
+
+
+@pytest.mark.parametrize(("family", "pod_ip"), [(socket.AF_INET, "127.0.0.1"), (socket.AF_INET6, "::1")])
+async def test_kubernetes_manifest_serves_probes_in_both_ip_families(family, pod_ip):
+    try:
+        socket.create_server((pod_ip, 0), family=family).close()
+    except OSError:
+        skip_unavailable(f"the loopback interface does not have the address {pod_ip}: enable IPv6")
+    [host] = re.findall(r"--metrics=(.*):9464", MANIFEST.read_text())
+    port = free_port()
+    async with serve_http(read_settings(metrics=f"{host}:{port}").metrics, {"/healthz": healthy}):
+        assert await get(port, "/healthz", pod_ip) == (200, "ok\n")
 
 
 async def test_idle_clients_do_not_block_new_clients(monkeypatch):
