@@ -75,6 +75,9 @@ services:
       - {path: etcd4.env, required: false}
     environment:
       <<: *etcd-environment
+      # Without these, an etcd4.env that is missing or empty would make it found a cluster of its own, or lose its name.
+      ETCD_INITIAL_CLUSTER_STATE: existing
+      ETCD_NAME: etcd4
       ETCD_ADVERTISE_CLIENT_URLS: http://etcd4:2379
     volumes: ["etcd4:/var/lib/etcd"]
 

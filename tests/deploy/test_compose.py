@@ -47,10 +47,12 @@ class Services:
         self._processes = [self._network]
         eventually(lambda: "ready" in (directory / "network.log").read_text(), "the network namespace")
 
-    def start(self, name: str, **extra_env: str) -> None:
+    def start(self, name: str, **env_file: str) -> ChildProcess:
+        """Start a service. As in Compose, its `environment` takes precedence over the variables of its `env_file`."""
         args = [self._localize(name, word) for word in SERVICES[name].get("command", [])]
         command = self.in_namespace([*self._entrypoints[name], *args])
-        self._processes.append(ChildProcess(command, self.directory / f"{name}.log", {**self.env(name), **extra_env}))
+        self._processes.append(ChildProcess(command, self.directory / f"{name}.log", env_file | self.env(name)))
+        return self._processes[-1]
 
     def in_namespace(self, command: list[str]) -> list[str]:
         """Wrap a command so that it runs in the services' namespaces."""
@@ -103,7 +105,7 @@ def services(tmp_path, etcd_binary):
 
 
 def test_documented_compose_commands_add_a_voter(services, tmp_path):
-    """Run the documented `docker compose exec` commands in order, and start etcd4 with the resulting member env."""
+    """Run the documented `docker compose exec` commands in order. Starting etcd4 before its join does no harm."""
     lines = [line.partition(EXEC)[2] for line in BLOCK.splitlines() if EXEC in line]
     commands = [
         shlex.split(re.sub(r"; do .*| >.*", "", line.removeprefix("-T ").removeprefix("worker "))) for line in lines
@@ -114,6 +116,8 @@ def test_documented_compose_commands_add_a_voter(services, tmp_path):
         return run(*services.in_namespace(args), env=services.env("worker"))
 
     eventually(lambda: run_in_worker(doctor).code == 0, "doctor to pass", 60)
+    started_early = services.start("etcd4")
+    eventually(lambda: started_early.exit_code() is not None, "etcd4 to exit instead of founding a cluster", 30)
     joined = run_in_worker(join)
     assert joined.code == 0, joined
     member_env = dict(line.split("=", 1) for line in run_in_worker(print_env).stdout.splitlines())
