@@ -55,6 +55,17 @@ def test_pod_is_admitted_under_restricted_pod_security(api_server, name, workloa
     assert (status, 'violates PodSecurity "restricted' in response.get("message", "")) == (403, True), response
 
 
+def test_second_run_of_certificate_commands_keeps_the_ca(tmp_path):
+    def read_after_run():
+        result = run("sh", "-c", block_with("openssl"), env={"PATH": "/usr/bin:/bin"}, cwd=tmp_path)
+        assert result.code == 0, result
+        return {file.name: file.read_text() for file in (tmp_path / "tls").iterdir()}
+
+    first = read_after_run()
+    second = read_after_run()
+    assert {name for name in first if first[name] == second[name]} == {"ca.crt", "ca.key"}
+
+
 def test_compose_file_matches_schema(tools):
     check_jsonschema = tools.install("check-jsonschema", "check-jsonschema==0.37.*") / "check-jsonschema"
     result = run(check_jsonschema, "--builtin-schema", "vendor.compose-spec", DEPLOY / "compose.yaml", env={})
