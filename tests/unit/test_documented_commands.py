@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 import shlex
+import subprocess
 import tomllib
 from itertools import takewhile
 from pathlib import Path
@@ -53,6 +54,32 @@ def test_documented_command_and_options_exist(page, command):
     own_words = takewhile(lambda word: word != "--", words)  # the rest is the command that `exec` runs
     used = {word.partition("=")[0] for word in own_words if word.startswith("--")}
     assert used <= known, f"{page}: `memberflow {command}` has unknown options"
+
+
+def shell_block(page, text):
+    """Return the page's only shell block that contains `text`."""
+    blocks = re.findall(r"^ *```sh\n(.*?)^ *```", (ROOT / "docs" / page).read_text(), re.MULTILINE | re.DOTALL)
+    [block] = [block for block in blocks if text in block]
+    return block
+
+
+@pytest.mark.parametrize(
+    ("page", "failing"),
+    [
+        ("exec.md", "remove prod etcd-1"),
+        ("kubernetes.md", "remove prod etcd-4"),
+        ("kubernetes.md", "remove prod etcd-3"),
+        ("kubernetes.md", "snapshot save"),
+        ("kubernetes.md", "ok-to-stop"),
+        ("maintenance.md", "ok-to-stop prod $host"),
+    ],
+)
+def test_pasted_block_stops_no_member_after_its_safeguard_fails(page, failing):
+    """An interactive shell has no `set -e`. The programs are stubs that print their arguments."""
+    stub = f'() {{ echo "$*"; case "$*" in *"{failing}"*) echo failed; return 5;; esac; }}\n'
+    stubs = "".join(program + stub for program in ("memberflow", "kubectl", "ssh", "systemctl"))
+    result = subprocess.run(["sh", "-c", stubs + shell_block(page, failing)], capture_output=True, check=False)
+    assert result.stdout.decode().splitlines()[-1] == "failed"
 
 
 def clusters_file_examples():
