@@ -112,6 +112,25 @@ def test_replacing_machine_replaces_its_member(host, harness):
     assert len(cluster.member_list()) == len(initial_voters)
 
 
+def test_two_machines_are_added_at_once_and_a_dead_one_is_replaced(host, harness):
+    cluster = harness.cluster()
+    cluster.single_use = True
+    initial_voters = host.voters(cluster)
+    terraform = Terraform(host, cluster, cluster.members)
+    machines = ("web-6", "web-7")
+    terraform.run("apply", "-auto-approve", machines=machines)
+    assert len(host.voters(cluster)) == 5
+
+    dead = min(host.voters(cluster) - initial_voters)
+    state = json.loads((terraform.directory / "terraform.tfstate").read_text())
+    instances = [instance for resource in state["resources"] for instance in resource["instances"]]
+    [key] = [instance["index_key"] for instance in instances if instance["attributes"]["id"] == dead]
+    host.kill_pid_in(host.directory / f"{dead}.pid")
+    terraform.run("apply", "-auto-approve", f'-replace=terraform_data.machine["{key}"]', machines=machines)
+    assert dead not in host.voters(cluster)
+    assert len(host.voters(cluster)) == 5
+
+
 def test_replacing_every_machine_requires_clients_updated(host, harness):
     """The refused run creates the new machine. The old one is destroyed only after the next run has replaced it."""
     cluster = harness.cluster(1, fresh=True)

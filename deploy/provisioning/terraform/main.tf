@@ -6,8 +6,9 @@
 #     members = { for machine in aws_instance.etcd : machine.id => "https://${machine.private_ip}:2380" }
 #   }
 #
-# New members join before old members are removed, and an old machine is destroyed only after its member has been
-# removed. `terraform destroy` does not remove members: it destroys all machines at once, and the cluster with them.
+# A new member joins before the old one is removed, unless the old one is down. An old machine is destroyed only after
+# its member has been removed. `terraform destroy` does not remove members: it destroys all machines at once, and the
+# cluster with them.
 #
 # Warning: every member that is not in `members` is removed, including members added by hand, and `terraform plan` cannot
 # show these removals. To preview them, write the planned members to a file, one "NAME PEER_URL" per line, and run
