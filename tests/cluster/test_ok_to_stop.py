@@ -48,6 +48,30 @@ def etcdctl(command, through):
     subprocess.run(arguments, check=True, timeout=30)
 
 
+def test_client_port_that_has_moved_to_https_is_reported_as_a_tls_failure(harness, tmp_path):
+    cluster = harness.cluster(fresh=True, stable=False)
+    cluster.single_use = True
+    leader = cluster.leader()
+    moved = follower(cluster)
+    pem = tmp_path / "server.pem"
+    trustme.CA().issue_cert("127.0.0.1").private_key_and_cert_chain_pem.write_to_path(pem)
+    moved.stop()
+    moved.scheme = "https"
+    moved.advertised = ""
+    moved.flags = (f"--cert-file={pem}", f"--key-file={pem}")
+    moved.start()
+
+    def refusal_with_new_url():
+        refusal = harness.run("ok-to-stop", cluster.name, leader.name, *ANY_UPTIME, "--json").json
+        is_settled = moved.client_url in refusal["error"] and "unknown whether" not in refusal["error"]
+        return is_settled and refusal
+
+    refusal = eventually(refusal_with_new_url, "the member to publish its https URL")
+    assert f"{moved.name} is up according to the leader, but TLS or authentication with it fails" in refusal["error"]
+    assert "uses TLS, but this cluster has http endpoints and no ca" in refusal["error"]
+    assert refusal["hint"] == f"make the TLS and auth settings of {moved.name} and of the clusters file match"
+
+
 def test_only_the_dead_voter_may_be_stopped_until_it_is_back(harness):
     cluster = harness.cluster(fresh=True, stable=False)
     leader, dead = cluster.leader(), follower(cluster)

@@ -193,6 +193,8 @@ def describe_voter_state(status: ClusterStatus, voter: Member) -> str:
             return f"{name} is down ({cause})"
         case State.CUT_OFF:
             return f"{name} is cut off (it responds to this worker, but the leader receives nothing from it)"
+        case State.UP_VIA_LEADER if voter.id in status.rejecting:
+            return f"{name} is up according to the leader, but TLS or authentication with it fails ({cause})"
         case State.UP_VIA_LEADER if voter not in status.voters_out_of_reach:
             return f"{name} acknowledges entries, but is probably still applying its log ({cause})"
         case State.UP_VIA_LEADER:
@@ -232,10 +234,13 @@ def hint_for_down_voters(status: ClusterStatus, default_hint: str) -> str:
 def hint_for_unreachable_voters(status: ClusterStatus, voters: Collection[Member]) -> str:
     """Return the hint for voters that this worker cannot reach, or an empty string if there are none."""
     hints = []
-    starting = [m for m in voters if m.id in (*status.statuses, *status.listening) or _describe_backlog(status, m)]
+    if names := ", ".join(m.name or m.id for m in voters if m.id in status.rejecting):
+        hints.append(f"make the TLS and auth settings of {names} and of the clusters file match")
+    others = [m for m in voters if m.id not in status.rejecting]
+    starting = [m for m in others if m.id in (*status.statuses, *status.listening) or _describe_backlog(status, m)]
     if names := ", ".join(m.name or m.id for m in starting):
         hints.append(f"wait for {names} to catch up, and check its log if it does not")
-    if names := ", ".join(m.name or m.id for m in voters if m not in starting):
+    if names := ", ".join(m.name or m.id for m in others if m not in starting):
         hints.append(hint_for_endpoints(names))
     return "; ".join(hints)
 
