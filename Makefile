@@ -25,23 +25,11 @@ test: $(UV)
 	@$(FETCH)
 	$(PYTEST) $(FIRST)
 
-# Install the CLI system-wide as PREFIX/bin/memberflow, with dependencies pinned to the tested versions. The
-# Temporal CLI goes into the installation, where every user finds it. DEV_SERVER=no omits it, for a shared Temporal.
+# Install the CLI for all users as PREFIX/bin/memberflow. DEV_SERVER=no omits the Temporal CLI. This does not depend on
+# $(UV), because root must not write to the checkout.
 PREFIX ?= /usr/local
-LIB = $(PREFIX)/lib/memberflow
-install: $(UV)
-	@rm -rf build $(LIB)/memberflow/libexec  # build may contain stale modules from an earlier version
-	UV_TOOL_BIN_DIR=$(PREFIX)/bin UV_TOOL_DIR=$(LIB) UV_PYTHON_INSTALL_DIR=$(LIB)/python \
-		$(UV) tool install --quiet --force --constraints deploy/constraints.txt .
-ifneq ($(DEV_SERVER),no)
-	@if temporal=$$($(PREFIX)/bin/memberflow fetch); then install -m 0755 "$$temporal" $(LIB)/temporal; \
-	elif [ -x $(LIB)/temporal ]; then echo "Keeping the Temporal CLI of the previous installation." >&2; \
-	else echo "memberflow is installed, but without the Temporal CLI for its local dev server." >&2; exit 1; fi
-	@install -d $(LIB)/memberflow/libexec && ln -s ../../temporal $(LIB)/memberflow/libexec/temporal
-endif
-	@echo Installed $$($(PREFIX)/bin/memberflow --version) as $(PREFIX)/bin/memberflow.
-	@[ "$$(command -v memberflow)" -ef $(PREFIX)/bin/memberflow ] || echo Put $(PREFIX)/bin at the start of your PATH.
-	@printf 'Next: in a shell in which etcdctl works, register your cluster:\n  memberflow setup prod\n'
+install:
+	@UV=$(UV) deploy/install.sh $(PREFIX)
 
 # Run the product tests that `make test` skips, except those in tests/deploy.
 test-all: N = 5

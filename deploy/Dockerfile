@@ -16,6 +16,8 @@ RUN /opt/uv/bin/uv sync --frozen --no-dev
 # Set DEV_SERVER=yes to include the Temporal CLI, which `memberflow up` runs. A worker does not need it.
 ARG DEV_SERVER=no
 RUN if [ "$DEV_SERVER" != no ]; then temporal=$(.venv/bin/memberflow fetch) && install -D "$temporal" .venv/libexec/temporal; fi
+# COPY keeps the modes of the clone, which its owner's umask may have made unreadable to others.
+RUN chmod -R u=rwX,go=rX /app
 
 FROM ${BASE}
 # Create a named user, because the audit trail records who requested each change.

@@ -5,6 +5,7 @@
 #
 #   deploy/dist.sh [DIRECTORY]
 set -euo pipefail
+umask 022
 cd "$(dirname "$0")/.."
 out=$(realpath "${1:-dist}")
 uv=${UV:-uv}
@@ -16,6 +17,8 @@ trap 'rm -rf "$work"' EXIT
 # Pin the wheel's dependencies to the tested versions, so that users do not need a constraints file.
 mkdir "$work/source"
 cp -r LICENSE NOTICE README.md activities memberflow pyproject.toml worker.py workflows "$work/source"
+cp deploy/preamble.py "$work"
+chmod -R u=rwX,go=rX "$work"/* # the archives record the modes, which must not be those of the clone
 sed -e '1i dependencies = [' -e 's/.*/"&",/' -e '$a ]' deploy/constraints.txt >"$work/pinned"
 sed -i -e "/^dependencies = \[/r $work/pinned" -e '/^dependencies = \[/,/^\]/d' "$work/source/pyproject.toml"
 rm -f "$out"/memberflow-* "$out"/SHA256SUMS
@@ -32,13 +35,14 @@ for arch in ${ARCH:-$(uname -m)}; do
             --target "$site-$python" --require-hashes --requirements "$work/locked.txt"
         cp -r "$site-$python/." "$site"
     done
-    "$uv" pip install --quiet --no-deps --target "$site" "$out"/*.whl
+    "$uv" pip install --quiet --no-cache --no-deps --target "$site" "$out"/*.whl
     find "$site" -name __pycache__ -prune -exec rm -rf {} +
-    PYTHONPATH="$work/shiv" "$uv" run --quiet --no-project python -m shiv.cli --compressed \
-        --console-script memberflow --python '/usr/bin/env python3' --site-packages "$site" --preamble deploy/preamble.py \
+    chmod -R u=rwX,go=rX "$site" # nor those of uv's cache
+    PYTHONPATH="$work/shiv" "$uv" run --quiet --no-project python deploy/run_shiv.py --compressed \
+        --console-script memberflow --python '/usr/bin/env python3' --site-packages "$site" --preamble "$work/preamble.py" \
         --output-file "$out/memberflow-$version-linux-$arch.pyz"
 done
 
-cp deploy/prometheus/memberflow.rules.yaml "$out/memberflow-$version.rules.yaml"
+install -m 0644 deploy/prometheus/memberflow.rules.yaml "$out/memberflow-$version.rules.yaml"
 cd "$out"
 sha256sum -- memberflow-* >SHA256SUMS

@@ -10,7 +10,7 @@ from functools import cache
 from uuid import uuid4
 
 import pytest
-from bare_debian import PROXY, SUITES, BareDebian
+from bare_debian import PROXY, SUITES, BareDebian, copy_repository
 from docker import DockerClient
 from provisioning import ROOT, Host, Tools, run, uv
 
@@ -42,10 +42,20 @@ async def server(tmp_path_factory, http_port):
 
 
 @pytest.fixture(scope="session")
-def dist(tmp_path_factory):
-    """Build the release artifacts as `make dist` does, and return their directory."""
+def private_clone(tmp_path_factory):
+    """Return a copy of the repository with the modes that umask 027 gives it. The artifacts must not inherit them."""
+    folder = tmp_path_factory.mktemp("clone")
+    copy_repository(folder)
+    subprocess.run(["chmod", "-R", "g-w,o=", folder], check=True)
+    return folder
+
+
+@pytest.fixture(scope="session")
+def dist(tmp_path_factory, private_clone):
+    """Build the release artifacts as `make dist` does with umask 027, and return their directory."""
     folder = tmp_path_factory.mktemp("dist")
-    built = run(ROOT / "deploy" / "dist.sh", folder, env={**os.environ, "UV": uv()}, timeout=600)
+    script = f"umask 027 && {private_clone}/deploy/dist.sh {folder}"
+    built = run("sh", "-c", script, env={**os.environ, "UV": uv()}, timeout=600)
     assert built.code == 0, built
     return folder
 
@@ -90,13 +100,13 @@ def engine(engine_address):
 
 
 @pytest.fixture(scope="session")
-def docker(engine_address):
-    """Return a function that runs the Docker CLI."""
+def docker(engine_address, private_clone):
+    """Return a function that runs the Docker CLI in a clone."""
     if not shutil.which("docker"):
         skip_unavailable("the Docker CLI is not installed")
     # Debian's docker has no BuildKit.
     env = {"DOCKER_HOST": engine_address, "DOCKER_BUILDKIT": "0", "PATH": os.environ["PATH"]}
-    return lambda *args: run("docker", *args, env=env, cwd=ROOT, timeout=BUILD_TIMEOUT)
+    return lambda *args: run("docker", *args, env=env, cwd=private_clone, timeout=BUILD_TIMEOUT)
 
 
 @pytest.fixture(scope="session")

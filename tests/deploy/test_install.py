@@ -7,6 +7,7 @@ import json
 import os
 import re
 import shutil
+import stat
 import subprocess
 import sys
 import tempfile
@@ -24,11 +25,14 @@ from memberflow.local.processes import free_port
 from memberflow.local.programs import PROGRAMS
 from support.harness.command import eventually
 from support.harness.dev_server import temporal_cli
-from support.harness.etcd_tools import skip_unavailable
+from support.harness.etcd_tools import require_root, skip_unavailable
+from support.harness.mount_namespace import unshare_mount
 from support.harness.secure_cluster import PASSWORD, SecureCluster
 
 TIMEOUT = 10 * 60
 SYSTEM_PATH = "/usr/local/bin:/usr/bin:/bin"
+#: The ID of an unprivileged user, and of that user's group.
+OWNER = 54321
 PYTHON_VERSIONS = {"311", "312", "313", "314"}
 # The only inherited variables: those that a machine behind a proxy needs to reach the package registries.
 PROXY_ENV = {name: value for name, value in os.environ.items() if name in ("SSL_CERT_FILE", "PIP_CERT", "HTTPS_PROXY")}
@@ -165,6 +169,35 @@ def test_executable_has_extension_modules_for_every_supported_python(dist):
     for module in modules:
         versions = {name.split(".cpython-")[1].split("-")[0] for name in compiled if name.startswith(f"{module}.")}
         assert versions == PYTHON_VERSIONS, module
+
+
+@pytest.mark.timeout(TIMEOUT)
+@pytest.mark.parametrize("pattern", ["*.pyz", "*.whl"])
+def test_every_user_can_read_the_contents_of_an_archive(dist, pattern):
+    with zipfile.ZipFile(only_match(dist, pattern)) as archive:
+        modes = {entry.filename: entry.external_attr >> 16 for entry in archive.infolist()}
+    private = {name for name, mode in modes.items() if not mode & stat.S_IROTH}
+    assert private <= {"__main__.py", "environment.json"}  # shiv never unpacks these
+
+
+@pytest.mark.timeout(TIMEOUT)
+def test_every_user_can_read_the_artifacts(dist):
+    assert [path.name for path in dist.iterdir() if not path.stat().st_mode & stat.S_IROTH] == []
+
+
+@pytest.mark.timeout(TIMEOUT)
+def test_executable_run_by_root_is_not_unpacked_into_another_users_home(dist, fresh_env, tmp_path):
+    """`sudo -E` keeps HOME. Root's own home is replaced by a temporary one."""
+    require_root("act as another user")
+    home, roots_home = tmp_path / "alice", tmp_path / "root"
+    home.mkdir()
+    os.chown(home, OWNER, OWNER)
+    roots_home.mkdir()
+    script = f"mount --bind {roots_home} ~root && {only_match(dist, '*.pyz')} --version"
+    result = run(*unshare_mount(), "sh", "-c", script, env=fresh_env | {"HOME": str(home), "PATH": "/usr/bin:/bin"})
+    assert result.code == 0, result
+    assert list(home.iterdir()) == []
+    assert (roots_home / ".shiv").is_dir()
 
 
 @pytest.mark.timeout(TIMEOUT)
@@ -376,6 +409,30 @@ def test_make_install_provides_temporal_without_cache_or_network(fresh_env, tmp_
     assert install_and_fetch(MEMBERFLOW_TEMPORAL_CLI=temporal_cli()) == (0, 0)
     assert install_and_fetch() == (0, 0)
     shutil.rmtree(prefix)
+
+
+@pytest.mark.timeout(TIMEOUT)
+def test_make_install_as_root_serves_every_user_and_leaves_the_owners_files_alone(fresh_env):
+    """As with `sudo -E make install` and umask 027, without uv on PATH, over an earlier, private installation."""
+    require_root("act as another user")
+    with tempfile.TemporaryDirectory() as name:  # other users cannot enter pytest's directories
+        directory = Path(name)
+        home, prefix = directory / "home", directory / "prefix"
+        copy_repository(home / "clone")
+        (prefix / "lib" / "memberflow").mkdir(parents=True)
+        prepare = f"chmod -R a+rX . && chmod -R o= home prefix/lib/memberflow && chown -R {OWNER} home"
+        assert run("sh", "-c", prepare, env=fresh_env, cwd=directory).code == 0
+        files_before = set(home.rglob("*"))
+
+        env = fresh_env | {"HOME": str(home), "PATH": "/usr/bin:/bin", "MEMBERFLOW_TEMPORAL_CLI": temporal_cli()}
+        script = f"umask 027 && make install PREFIX={prefix}"
+        installed = run("sh", "-c", script, env=env, cwd=home / "clone", timeout=TIMEOUT)
+        assert installed.code == 0, installed
+        assert set(home.rglob("*")) == files_before
+        assert [path for path in prefix.rglob("*") if not path.stat().st_mode & stat.S_IROTH] == []
+        as_owner = ("setpriv", f"--reuid={OWNER}", f"--regid={OWNER}", "--clear-groups", "sh", "-c")
+        fetched = run(*as_owner, f"{prefix}/bin/memberflow fetch", env={"HOME": str(home)}, cwd=home)
+        assert fetched.stdout.startswith(str(prefix)), fetched
 
 
 @pytest.mark.timeout(TIMEOUT)
