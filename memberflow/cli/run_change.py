@@ -20,7 +20,6 @@ from memberflow.cli.session import connect_with_worker, print_workflow_link
 from memberflow.cli.terminal import (
     MAX_WAIT_WIDTH,
     format_seconds,
-    output_mode,
     pluralize,
     print_hint,
     print_stderr,
@@ -203,9 +202,12 @@ def print_result(
     if describe_progress(change).detail in omit:
         progress = replace(describe_progress(change), detail=None)
     outcome = _pending_outcome(status, attach_command)
-    if output_mode.is_json and (advice := change.wait_hint()):  # in text, the progress display has printed it
-        outcome = outcome.model_copy(update={"hint": f"{advice}\nThen {outcome.hint}"})
-    return print_outcome(outcome, STILL_RUNNING, f"{stopped_because}\n{progress}", omit=omit)
+    fields = outcome_to_json(outcome)
+    if advice := change.wait_hint():  # the text omits it, because the progress display has printed it
+        fields["hint"] = keep_options(f"{advice}\nThen {outcome.hint}")
+    print_structured(fields, names=[outcome.workflow_id])
+    _print_outcome_text(outcome, STILL_RUNNING, f"{stopped_because}\n{progress}", omit)
+    return STILL_RUNNING
 
 
 def _with_cli_options(outcome: Outcome, options: CliOptions) -> Outcome:
@@ -226,12 +228,17 @@ def _pending_outcome(status: ChangeStatus, attach_command: str | None = None) ->
 
 def print_outcome(outcome: Outcome, code: int, headline: str | None = None, *, omit: Collection[str] = ()) -> int:
     """
-    Print an outcome and return `code`. Text goes to stdout if `code` is DONE, and to stderr otherwise.
+    Print an outcome and return `code`. Unless `code` is DONE, the text goes to stderr, in every output format.
 
     `headline` replaces the outcome's own first line. Warnings in `omit` are left out of text output.
     """
-    if print_structured(outcome_to_json(outcome), names=[outcome.workflow_id]):
-        return code
+    is_printed = print_structured(outcome_to_json(outcome), names=[outcome.workflow_id])
+    if code != DONE or not is_printed:
+        _print_outcome_text(outcome, code, headline, omit)
+    return code
+
+
+def _print_outcome_text(outcome: Outcome, code: int, headline: str | None, omit: Collection[str]) -> None:
     write = print_stdout if code == DONE else print_stderr
     is_wait = code == STILL_RUNNING or outcome.failure in TIMEOUTS
     write(headline or format_outcome(outcome), 0, MAX_WAIT_WIDTH if is_wait else 0)
@@ -243,7 +250,6 @@ def print_outcome(outcome: Outcome, code: int, headline: str | None = None, *, o
         if warning not in omit:
             write(f"Warning: {warning}")
     print_hint(outcome.hint or _follow_up_hint(outcome), to_stdout=code == DONE)
-    return code
 
 
 def _follow_up_hint(outcome: Outcome) -> str | None:
