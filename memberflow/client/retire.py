@@ -112,9 +112,14 @@ class Retirement:
         removal, self._removal = self._removal, None
         if removal is None:
             return
-        with suppress(TimeoutError, WorkflowFailureError):
-            await asyncio.wait_for(removal.result(), _REMOVAL_TIMEOUT)
-        status = await read_change_status(client, removal)
+        try:
+            with suppress(TimeoutError, WorkflowFailureError):
+                await asyncio.wait_for(removal.result(), _REMOVAL_TIMEOUT)
+            status = await read_change_status(client, removal)
+        except RPCError as error:
+            if error.status.name != "NOT_FOUND":  # the next attempt may be able to read it
+                self._removal = removal
+            raise
         if status.end is None:
             self._removal = removal
             message = f"{describe_change(removal.id)} is still open: {status.waiting_for or 'in progress'}"

@@ -9,6 +9,7 @@ from unittest.mock import AsyncMock
 import pytest
 from pydantic import ValidationError
 from status_builders import LOOSE, cluster, context, member_status, preflight_checks
+from temporalio.service import RPCError, RPCStatusCode
 
 from activities.authorization import Authorizer, UntrustedCaller
 from memberflow.client import retire
@@ -22,6 +23,7 @@ from memberflow.membership.rules.old_member import EarlierRuns, check_old_member
 from memberflow.membership.rules.refusals import refuse_without_good_majority
 from memberflow.membership.steps import REMOVE
 from memberflow.payloads.inspection import Probe
+from memberflow.payloads.outcomes import Outcome
 from memberflow.payloads.requests import RemoveRequest
 
 REQUEST = RemoveRequest(cluster="prod", member="etcd-3", retiring=True, ignore_missing=True)
@@ -102,9 +104,13 @@ def test_a_forged_input_cannot_relax_min_voters(requested, forged):
 
 
 @pytest.fixture
-def attempt(monkeypatch):
+def retirement():
+    return retire.Retirement(REQUEST)
+
+
+@pytest.fixture
+def attempt(monkeypatch, retirement):
     """Return a function that makes an attempt, which sees these statuses in turn, and returns its reason code."""
-    retirement = retire.Retirement(REQUEST)
     monkeypatch.setattr(retire, "find_run", AsyncMock(return_value=None))
     monkeypatch.setattr(retire, "start", AsyncMock(side_effect=AssertionError("a removal was submitted")))
 
@@ -126,6 +132,18 @@ def attempt(monkeypatch):
         return error and error.reason_code
 
     return attempt
+
+
+@pytest.mark.parametrize(("error", "removed"), [(RPCStatusCode.UNAVAILABLE, ["3"]), (RPCStatusCode.NOT_FOUND, [])])
+async def test_result_of_the_removal_is_read_again_unless_it_is_gone(attempt, retirement, monkeypatch, error, removed):
+    outcome = Outcome(cluster="prod", member="etcd-3", member_id="3", outcome="removed", workflow_id="", run_id="")
+    reads = AsyncMock(side_effect=[RPCError("failed", error, b""), SimpleNamespace(end=outcome)])
+    monkeypatch.setattr(retire, "start", AsyncMock(return_value=(AsyncMock(), False)))
+    monkeypatch.setattr(retire, "read_change_status", reads)
+    await attempt(cluster(4))
+    assert reads.await_count == 1
+    assert await attempt(GONE) is None
+    assert retirement.removed == removed
 
 
 async def test_absence_counts_only_in_a_cluster_that_is_known_to_be_good(attempt):
