@@ -28,6 +28,12 @@ def apply_id(cluster: str) -> str:
     return f"memberflow:{cluster}:{APPLY}"
 
 
+def is_change_id(workflow_id: str) -> bool:
+    """Return whether this is the workflow ID of a change or an apply, in any cluster."""
+    cluster = workflow_id.removeprefix("memberflow:").partition(":")[0]
+    return workflow_id == apply_id(cluster) or bool(operation_of(cluster, workflow_id))
+
+
 def parse_change_id(workflow_id: str) -> tuple[str, str, str]:
     """Split a change's workflow ID into cluster, operation and member. The member is empty for an apply."""
     _, cluster, operation, *member = workflow_id.split(":")
