@@ -40,6 +40,29 @@ def test_running_join_uses_last_valid_config(harness):
     before.assert_joined(join.new)
 
 
+def test_status_reports_a_rejected_edit_once(harness):
+    cluster = harness.cluster()
+    assert "oops" not in harness.run("status", cluster.name).stdout
+    with invalid_config(cluster):
+        status = harness.run("status", cluster.name)
+        doctor = harness.run("doctor")
+    assert status.code == 0, status
+    assert status.stdout.count("oops: unknown key") == 1, status
+    assert doctor.stdout.count("oops: unknown key") == 1, doctor
+
+
+def test_failing_status_reports_the_rejected_edit_that_would_have_fixed_it(harness):
+    cluster = harness.cluster()
+    cluster.access["cluster_id"] = "bad"
+    harness.write_clusters_file()
+    assert harness.run("status", cluster.name).code == 1
+    del cluster.access["cluster_id"]
+    with invalid_config(cluster):
+        status = harness.run("status", cluster.name)
+    assert status.code == 1, status
+    assert "oops: unknown key" in status.stderr
+
+
 def test_restarted_worker_ignores_invalid_config_of_another_cluster(harness):
     """Both the running join and the next change succeed for the cluster whose table is valid."""
     cluster, other = harness.cluster(), harness.cluster()

@@ -103,6 +103,14 @@ def test_small_cluster_is_told_to_grow_not_to_lower_min_voters():
     assert re.fullmatch("set min_voters .*, add a member: `memberflow join prod NAME --peer-url URL`", warning.hint)
 
 
+@pytest.mark.parametrize("name", ["prod", "prod.eu"])
+def test_hint_for_min_voters_names_the_table(name):
+    [warning] = verdicts(check_voter_count(cluster(1), Policy(), name))
+    [table] = re.findall(r"\[.*\]", warning.hint)
+    tables = parse_clusters_file(f'[clusters."{name}"]\nendpoints = ["http://a:2379"]\n{table}\nmin_voters = 1')
+    assert tables.clusters[name].policy.min_voters == 1
+
+
 def test_top_level_policy_table_names_the_right_one():
     [error] = parse_clusters_file('[policy]\ncluster_id = "a"').errors.values()
     assert error == "policy: unknown key (did you mean the table [clusters.NAME.policy]?)"

@@ -33,3 +33,8 @@ class StrictModel(BaseModel):
         fields = type(self).model_fields
         keep = {name: field.is_required() or getattr(self, name) != field.default for name, field in fields.items()}
         return {name: value for name, value in serialize(self).items() if keep[name]}
+
+
+def table_path(cluster: str, *subtables: str) -> str:
+    """Return what goes between the brackets of a table's header in the clusters file, as in clusters.prod.policy."""
+    return ".".join(("clusters", f'"{cluster}"' if "." in cluster else cluster, *subtables))
