@@ -123,6 +123,14 @@ def voter_without_data(cluster: Cluster) -> Scenario:
     return scenario
 
 
+def unstarted_voter(cluster: Cluster) -> Scenario:
+    """Add a voter manually, and do not start it."""
+    new = cluster.new_member()
+    with closing(cluster.client(cluster.leader())) as client:
+        client.add_member([new.peer_url])
+    return Scenario(cluster, new, cluster.id_of(new))
+
+
 def join_awaiting_start(cluster: Cluster) -> Scenario:
     new = cluster.new_member()
     assert cluster.harness.run("join", cluster.name, new.name, "--peer-url", new.peer_url, "--until", "added").code == 0
@@ -142,6 +150,19 @@ SCENARIOS: dict[str, tuple[Callable[[Cluster], Scenario], str]] = {
 def test_runbook_command_fixes_the_cluster(harness, command, set_up, outcome):
     result = set_up(harness.cluster()).run(command)
     assert (result.code, result.json["outcome"]) == (0, outcome), result
+
+
+@pytest.mark.parametrize("error", ["not enough started members", "failed to dial endpoint"])
+def test_fix_for_a_voter_that_is_gone_works_with_three_voters(harness, error):
+    [row] = (row for row in SECTION.splitlines() if error in row)
+    command = re.findall(r"`memberflow ([^`]*)`", row)[0]
+    if "started" in error:
+        scenario = unstarted_voter(harness.cluster(size=2))
+    else:
+        scenario = voter_without_data(harness.cluster())
+    result = scenario.run(command)
+    assert result.code == 0, result
+    assert len(result.json["voters"]) == 3
 
 
 def test_status_shows_the_voters(harness):
