@@ -254,6 +254,8 @@ def _print_outcome_text(outcome: Outcome, code: int, headline: str | None, omit:
 
 def _follow_up_hint(outcome: Outcome) -> str | None:
     """Return what remains to be done on other machines after a removal, if anything."""
+    if outcome.outcome == "replaced" and not outcome.attempts:  # an earlier run has done everything
+        return None
     has_new_endpoints = set(outcome.voter_urls) != set(outcome.previous_voter_urls)
     if outcome.outcome in ("removed", "replaced", "applied") and has_new_endpoints:
         return f"update your etcd clients' endpoints: `memberflow status {outcome.cluster} -o endpoints`"
