@@ -65,8 +65,8 @@ class MemberEnvWriter:
         self._announced.add(name)
         flags = "".join(f" It also needs `{flag}`." for flag in _required_flags(change))
         if name in self.written:
-            return f"Wrote {self.files[name]}. Start etcd on the new machine with these variables.{flags}"
-        return f"Start etcd on the new machine with {describe_variables(cluster, name)}.{flags}"
+            return f"Wrote {self.files[name]}. Start etcd on {_machine(change)} with these variables.{flags}"
+        return f"Start etcd on {_machine(change)} with {describe_variables(cluster, name)}.{flags}"
 
     async def _refresh_file(self, client: Client, change: ChangeStatus) -> None:
         cluster, _, name = parse_change_id(change.run.workflow_id)
@@ -98,7 +98,7 @@ class MemberEnvWriter:
         deadline = f" by {change.start_deadline.format_time()}" if change.start_deadline else ""
         flags = "".join(f" and `{flag}`" for flag in _required_flags(change))
         hint = (
-            f"start etcd on the new machine{deadline} with {variables}{flags}, then watch the change: "
+            f"start etcd on {_machine(change)}{deadline} with {variables}{flags}, then watch the change: "
             f"`memberflow watch {cluster} {name}`"
         )
         if change.view and any(warning.code == Code.SUSPICIOUS_PEER_URL for warning in change.view.warnings):
@@ -110,6 +110,13 @@ class MemberEnvWriter:
         for name, path in self.files.items():
             if name not in self.written:
                 print_stderr(f"Warning: did not write {path}: {name} is already a voter, and may have lost its data")
+
+
+def _machine(change: ChangeStatus) -> str:
+    """Name the machine on which the new member is to be started."""
+    if change.view and change.view.may_reuse_machine:
+        return f"the machine of {change.view.member}"
+    return "the new machine"
 
 
 def _required_flags(change: ChangeStatus) -> tuple[str, ...]:

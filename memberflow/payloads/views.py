@@ -82,6 +82,8 @@ class ChangeView:
     old_member: str = ""
     #: Whether a replacement removes the old member before it adds the new one.
     remove_first: bool = False
+    #: Whether the new member has a peer URL of the old member, or may have, because an earlier run removed that.
+    may_reuse_machine: bool = False
     #: Whether the change is waiting for approval with `memberflow resume`.
     held: bool = False
     #: The ID of the member being added or removed, in hex. Empty until it is known.
