@@ -8,13 +8,15 @@ from dataclasses import replace
 from typing import TypeVar
 
 from memberflow.membership.model.requested_change import RequestedChange
+from memberflow.membership.model.status import ClusterStatus
 from memberflow.membership.model.verdicts import Check, first_refusal
 from memberflow.membership.preflight.checks import run_preflight
 from memberflow.membership.preflight.facts import ClusterFacts, Facts
 from memberflow.membership.reasons.reason import Reason
 from memberflow.membership.rules.clients import check_clients
-from memberflow.membership.rules.endpoints import check_endpoints_after_apply, check_new_members_reachable
+from memberflow.membership.rules.endpoints import PlannedAdd, check_endpoints_after_apply, check_new_members_reachable
 from memberflow.membership.rules.old_member import command_for
+from memberflow.membership.rules.order import choose_order
 
 ReasonT = TypeVar("ReasonT", bound=Reason)
 
@@ -30,11 +32,16 @@ def check_changes_together(cluster_facts: ClusterFacts, changes: Collection[Requ
     old_member_ids = {change.old for change in changes}
     new_peer_urls = [url for change in changes for url in change.peer_urls]
     clients_updated = any(change.clients_updated for change in changes)
-    yield from check_new_members_reachable(
-        status, [change.peer_urls for change in changes], cluster_facts.endpoints, cluster_facts.allow
-    )
+    adds = [_planned_add(status, change) for change in changes]
+    yield from check_new_members_reachable(status, adds, cluster_facts.endpoints, cluster_facts.allow)
     yield from check_clients(status, old_member_ids, new_peer_urls, clients_updated=clients_updated)
     yield from check_endpoints_after_apply(status, cluster_facts.endpoints, old_member_ids)
+
+
+def _planned_add(status: ClusterStatus, change: RequestedChange) -> PlannedAdd:
+    old_member = status.member(change.old)
+    removes_first = choose_order(status, old_member, change).order == "remove-first"
+    return PlannedAdd(change.peer_urls, removed_first=old_member if removes_first else None)
 
 
 def check_first_change(facts: Facts) -> tuple[Check, ...]:

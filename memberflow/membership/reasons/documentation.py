@@ -18,6 +18,7 @@ class Section(Enum):
     DATABASE_FULL = (RUNBOOK, "The database is full (NOSPACE)")
     ETCD_ERRORS = (RUNBOOK, "Error messages from etcd and kubeadm")
     LAST_SURVIVOR = (RUNBOOK, "Recover from the last surviving voter")
+    NEW_MEMBER_UNREACHABLE = (RUNBOOK, Failure.NEW_MEMBER_UNREACHABLE.value)
 
     def __str__(self) -> str:
         page, heading = self.value
@@ -32,6 +33,7 @@ _IN_RUNBOOK = {
     Failure.DATA_DIVERGED,
     Failure.TOO_FEW_VOTERS,
     Failure.MEMBER_STATE_UNKNOWN,
+    Failure.NEW_MEMBER_UNREACHABLE,
     Failure.SPLIT_VIEW,
     Failure.IN_DOUBT,
     Failure.WRONG_CLUSTER,
