@@ -12,6 +12,11 @@ from pathlib import Path
 import pytest
 from docker import DockerClient
 
+# pytest shows the values in a failed assertion only for test files, and for modules that are registered before their
+# first import. The helpers next to the tests are imported by their bare names.
+_HELPERS = {path.stem for path in Path(__file__).parent.glob("*/*.py") if not path.name.startswith("test_")}
+pytest.register_assert_rewrite("support", "tools", *_HELPERS - {"conftest", "__init__"})
+
 from memberflow.local.programs import ETCD, find_program
 from memberflow.settings import quiet_runtime
 from support.harness.containers import Containers
