@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import os
+import shutil
+import subprocess
 from pathlib import Path
 from typing import NoReturn
 
 import pytest
 
-from memberflow.local.programs import ETCD, GoModule, cache_lock, store
+from memberflow.local.programs import ETCD, GoModule, Report, cache_lock, store
 from memberflow.settings import cache_dir
 
 #: Contains one directory per Go module that is built for the tests.
@@ -33,9 +35,20 @@ def pinned_version() -> str:
     return ETCD.release.version
 
 
+class _ModuleWithGoCaches(GoModule):
+    """Builds with Go's own caches, which memberflow avoids on a user's machine. The modules share most packages."""
+
+    def fetch(self, name: str, target: Path, report: Report) -> None:
+        if not shutil.which("go"):
+            skip_unavailable(f"install Go, which builds {name} {self.version} for the tests")
+        report(f"Building {name} {self.version} from its Go module")
+        command = ["go", "build", "-trimpath", "-ldflags=-s -w", "-o", target, "."]
+        subprocess.run(command, cwd=self.directory, env={**os.environ, "CGO_ENABLED": "0"}, check=True)
+
+
 def build_once(name: str, version: str, module: Path) -> Path:
     """Return the cached executable of a Go module, and build it if it is missing."""
-    source = GoModule(module, version)
+    source = _ModuleWithGoCaches(module, version)
     target = cache_dir() / source.cache_name(name)
     if not target.exists():
         with cache_lock(name, print):
