@@ -7,7 +7,7 @@ STUBS := memberflow/etcd/stubs/kv.proto memberflow/etcd/stubs/rpc.proto
 # If this were set, every process that the tests start would recompile all modules.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: demo test install test-all test-python test-workflows test-replay test-again test-deploy model-check mutants check format stubs histories screenshots reference bench chaos frozen versions scale dist sbom verify-pins clean
+.PHONY: demo test install test-programs test-all test-python test-workflows test-replay test-again test-deploy model-check mutants check format stubs histories screenshots reference bench chaos frozen versions scale dist sbom verify-pins clean
 
 demo: $(UV)
 	@$(RUN) memberflow demo $(if $(KEEP),--keep)
@@ -19,7 +19,6 @@ N ?= 4
 PYTEST = $(RUN) pytest -n $(N) --dist loadfile --no-loadscope-reorder --durations=15
 # Fetch the programs up front, where the progress is visible and no test timeout applies.
 FETCH = $(RUN) memberflow fetch temporal && $(RUN) memberflow fetch etcd
-BUILD_ETCD_VERSIONS = PYTHONPATH=tests $(RUN) python -m tools.versions --build
 FIRST := tests/guarantees tests/cli/test_json_output.py tests/contract tests/unit
 test: $(UV)
 	@$(FETCH)
@@ -31,11 +30,14 @@ PREFIX ?= /usr/local
 install:
 	@UV=$(UV) deploy/install.sh $(PREFIX)
 
+# Fetch or build every program that `make test-all` needs, so that no compiler competes with the tests for the CPU.
+test-programs: $(UV)
+	@$(FETCH)
+	@PYTHONPATH=tests $(RUN) python -m tools.build_programs
+
 # Run the product tests that `make test` skips, except those in tests/deploy.
 test-all: N = 5
-test-all: $(UV)
-	@$(FETCH)
-	@$(BUILD_ETCD_VERSIONS)
+test-all: test-programs
 	$(PYTEST) $(addprefix --ignore ,$(FIRST) tests/deploy)
 
 # Run the tests that depend most on the Python version: the unit tests, and those that use TLS. Set UV_PYTHON to choose
@@ -47,9 +49,7 @@ test-python: $(UV)
 
 # Run every step under every fault, the tests of the workflows, which include the replay, and those of the etcd client.
 # The pull request workflow runs this, so it must not need root.
-test-workflows: $(UV)
-	@$(FETCH)
-	@$(BUILD_ETCD_VERSIONS)
+test-workflows: test-programs
 	$(PYTEST) tests/sweep tests/temporal tests/etcd
 
 # Replay the recorded workflow histories, which shows that running changes survive an upgrade to this code.

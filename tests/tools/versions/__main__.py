@@ -2,17 +2,15 @@
 Run every operation on each supported etcd version, and on clusters that mix two adjacent minor versions.
 
 `make versions` takes about ten minutes, and prints one row per cluster. It exits with code 1 if a change did not have
-the expected outcome. With `--build`, it only builds the etcd binaries and etcdctl that the tests use.
+the expected outcome.
 """
 
 from __future__ import annotations
 
-import argparse
 import sys
 
 from support.harness.core import Harness
-from support.harness.etcd_tools import tool
-from support.harness.etcd_versions import MINORS, latest_binary, old_binary
+from support.harness.etcd_versions import MINORS, latest_binary
 from tools.environment import standalone_harness
 from tools.versions.scenarios import (
     MIXES,
@@ -60,14 +58,8 @@ def format_row(cells: tuple[str, ...]) -> str:
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--build", action="store_true")
     for minor in MINORS:
         latest_binary(minor)
-    if parser.parse_args().build:
-        old_binary("3.5.1")
-        tool("etcdctl")
-        return 0
     lines = [format_row(HEADINGS), format_row(("---",) * len(HEADINGS))]
     print(*lines, sep="\n", flush=True)
     with standalone_harness("versions") as harness:
