@@ -50,6 +50,7 @@ groups:
           runbook_url: docs/runbook.md#memberflowchangesqueued
 
       - alert: MemberflowLockStalled
+        # Keep the threshold above the policy's start_timeout, which is a normal wait, and below its change_timeout.
         expr: max by (cluster) (memberflow_lock_idle_seconds) > 900
         labels: {severity: warning}
         annotations:
@@ -58,12 +59,19 @@ groups:
           runbook_url: docs/runbook.md#memberflowlockstalled
 
       - alert: MemberflowChangeFailed
-        # A series first appears with the value 1, which increase() misses. The `unless ... offset` clause catches that.
-        expr: >-
-          sum by (cluster, operation, failure) (
-          increase(memberflow_changes_total{outcome=~"failed|rolled-back"}[1h]) > 0
-          or memberflow_changes_total{outcome=~"failed|rolled-back"}
-          unless memberflow_changes_total{outcome=~"failed|rolled-back"} offset 1h)
+        # increase() misses the first failure of each kind, because its series appears with the value 1. So this adds up
+        # what each minute of the last hour has contributed, which is the first of these that applies:
+        #   1. the whole value, if the worker was scraped a minute earlier and did not have the series;
+        #   2. the growth since the previous sample, even if scrapes were missed in between;
+        #   3. the whole value, if there is no previous sample or the counter was reset.
+        # The dashboard's panels "per hour" count in the same way.
+        expr: |-
+          sum_over_time(sum by (cluster, operation, failure) (
+            (memberflow_changes_total{outcome=~"failed|rolled-back"} unless memberflow_changes_total offset 1m
+              and on (job, instance) memberflow_ready offset 1m)
+            or (memberflow_changes_total - last_over_time(memberflow_changes_total{outcome=~"failed|rolled-back"}[1d] offset 1m) >= 0)
+            or memberflow_changes_total{outcome=~"failed|rolled-back"}
+          )[1h:1m]) > 0
         labels: {severity: warning}
         annotations:
           summary: "A {{ $labels.operation }} operation on cluster {{ $labels.cluster }} failed with {{ $labels.failure }}"

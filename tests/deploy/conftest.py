@@ -12,6 +12,7 @@ from uuid import uuid4
 import pytest
 from bare_debian import PROXY, SUITES, BareDebian, copy_repository
 from docker import DockerClient
+from prometheus_server import find_prometheus
 from provisioning import ROOT, Host, Tools, run, uv
 
 from memberflow.local.processes import free_port
@@ -58,6 +59,12 @@ def dist(tmp_path_factory, private_clone):
     built = run("sh", "-c", script, env={**os.environ, "UV": uv()}, timeout=600)
     assert built.code == 0, built
     return folder
+
+
+@pytest.fixture(scope="session")
+def prometheus_programs(tmp_path_factory):
+    """Return the directory that contains prometheus and promtool."""
+    return find_prometheus(tmp_path_factory.mktemp("prometheus-package"))
 
 
 @pytest.fixture(scope="session")
