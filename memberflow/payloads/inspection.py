@@ -107,6 +107,11 @@ class Reachability:
     #: Days until the first of the worker's certificates for this cluster expires. None if there are no certificates.
     certificate_days: float | None = None
 
+    @property
+    def known_id(self) -> str:
+        """The cluster's ID as configured, or else as observed. Empty if it is neither."""
+        return self.configured_id or self.cluster_id
+
 
 @dataclass(frozen=True)
 class CredentialFindings:

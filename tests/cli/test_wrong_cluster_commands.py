@@ -173,3 +173,16 @@ def test_repeated_setup_completes_an_entry_that_could_not_be_verified(harness, m
     assert entry.get("cluster_id") == cluster_id
     assert set(entry["endpoints"]) == set(cluster.endpoints())
     assert doctor_warnings(machine, Code.CLUSTER_ID_MISSING) == []
+
+
+def test_setup_and_doctor_warn_about_a_repeated_cluster_id(harness, machine):
+    """The first cluster is down, so only its entry shows the ID."""
+    cluster = harness.cluster()
+    cluster_id = harness.run("status", cluster.name, "--json").json["status"]["cluster_id"]
+    machine.file.write_text(f'[clusters.prod]\nendpoints = ["http://127.0.0.1:9"]\ncluster_id = "{cluster_id}"\n')
+    result = machine.run("setup", "staging", "--endpoints", cluster.endpoints()[0])
+    assert result.code == 0, result
+    warning = " ".join(result.stderr.split())
+    assert f"clusters prod and staging have the same cluster ID ({cluster_id})" in warning
+    assert "task_queue" in warning
+    assert len(doctor_warnings(machine, Code.CLUSTER_ID_REPEATED)) == 2

@@ -118,7 +118,7 @@ def test_second_name_for_same_cluster_is_refused(harness):
         harness.more_tables = ""
         harness.write_clusters_file()
     assert (result.code, result.json["outcome"], cluster.changes()) == (2, "refused", []), result
-    assert f"clusters {cluster.name} and alias are the same etcd cluster" in result.json["reason"], result
+    assert f"clusters {cluster.name} and alias have the same cluster ID" in result.json["reason"], result
 
 
 def cluster_id_of(member):

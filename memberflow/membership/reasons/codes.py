@@ -187,6 +187,8 @@ class Code(StrEnum):
     ENDPOINTS_OUTDATED = "EndpointsOutdated"
     #: A cluster's entry has no `cluster_id`, so another cluster could be taken for it.
     CLUSTER_ID_MISSING = "ClusterIDMissing"
+    #: Two entries with the same task queue have the same cluster ID, so only one of them can be changed.
+    CLUSTER_ID_REPEATED = "ClusterIDRepeated"
     #: The clusters file has an error, and its last valid version is in use.
     CONFIGURATION_INVALID = "ConfigurationInvalid"
     #: A certificate has expired or expires within 30 days.
