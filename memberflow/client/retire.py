@@ -27,7 +27,7 @@ from memberflow.membership.reasons.commands import format_command
 from memberflow.membership.reasons.errors import UnknownCluster
 from memberflow.membership.reasons.failures import Failure
 from memberflow.membership.reasons.reason import Reason
-from memberflow.membership.rules.cluster import refuse_changed_id
+from memberflow.membership.rules.identity import refuse_changed_id
 from memberflow.payloads.ids import change_id, describe_change, lock_id
 from memberflow.payloads.requests import RemoveRequest
 from memberflow.settings import Settings

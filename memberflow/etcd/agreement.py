@@ -1,7 +1,7 @@
 """
 Decides what to believe when etcd's responses disagree.
 
-These functions determine the cluster's ID, its leader, its member list, and which member each response came from.
+These functions determine the cluster's leader, its member list, and which member each response came from.
 """
 
 from __future__ import annotations
@@ -13,9 +13,8 @@ from typing import Any
 
 from memberflow.etcd.parsing import hex_id, read_status
 from memberflow.membership.model.status import Member, MemberStatus, quorum, shared_client_urls
-from memberflow.membership.reasons.errors import MemberflowError, RaftTermConflict, WrongCluster
+from memberflow.membership.reasons.errors import MemberflowError, RaftTermConflict
 from memberflow.membership.reasons.escaping import sanitize_prose
-from memberflow.membership.reasons.lists import join_words
 
 
 def agree_on_leader(statuses: Iterable[MemberStatus]) -> tuple[str, int]:
@@ -98,67 +97,6 @@ def _comparable(members: tuple[Member, ...], zombie_ids: Collection[str] = ()) -
         for m in members
         if m.id not in zombie_ids
     }
-
-
-def agree_on_cluster(responses: Mapping[str, Any], seeds: Collection[str], expected: str = "", known: int = 0) -> int:
-    """
-    Return the ID of the cluster being checked, or 0 if none is expected and no configured endpoint responded.
-
-    Raises WrongCluster if all responses come from clusters other than `expected`. Without `expected`, it raises
-    WrongCluster if the configured endpoints (`seeds`) belong to different clusters and none of them is `known`, the
-    cluster ID from an earlier status check.
-    """
-    cluster_by_url = {
-        url: response.header.cluster_id
-        for url, response in responses.items()
-        if not isinstance(response, MemberflowError) and response.header.cluster_id and (expected or url in seeds)
-    }
-    cluster_ids = set(cluster_by_url.values())
-    if expected and (not cluster_ids or int(expected, 16) in cluster_ids):
-        return int(expected, 16)
-    if expected:
-        raise wrong_cluster_error(cluster_by_url, int(expected, 16))
-    if len(cluster_ids) > 1 and known not in cluster_ids:
-        raise _mixed_clusters_error(cluster_by_url)
-    return known if known in cluster_ids else next(iter(cluster_ids), 0)
-
-
-def wrong_cluster_error(cluster_by_url: Mapping[str, int], expected: int) -> WrongCluster:
-    """Return the error for URLs of which none belongs to the expected cluster."""
-    causes = (f"{url} belongs to cluster {i:x}, not to cluster {expected:x}" for url, i in cluster_by_url.items())
-    error, found = WrongCluster("; ".join(causes)), set(cluster_by_url.values())
-    error.found_id = hex_id(found.pop()) if len(found) == 1 else ""
-    return error
-
-
-def _mixed_clusters_error(cluster_by_url: Mapping[str, int]) -> WrongCluster:
-    """Return the error for endpoints that belong to different clusters, naming those in the minority."""
-    (majority_id, top_count), (_, runner_up_count), *_ = Counter(cluster_by_url.values()).most_common()
-    outliers = [url for url in cluster_by_url if cluster_by_url[url] != majority_id or top_count == runner_up_count]
-    error = WrongCluster("; ".join(f"{url} belongs to cluster {cluster_by_url[url]:x}" for url in outliers))
-    if top_count > runner_up_count:
-        error = WrongCluster(f"{error}, but the other endpoints belong to cluster {majority_id:x}")
-        error.hint = (
-            f"remove {join_words(outliers)} from `endpoints` in the clusters file; "
-            "a removed member may have been restarted there as a new cluster"
-        )
-    return error
-
-
-def reject_other_clusters(responses: Mapping[str, Any], cluster_id: int) -> dict[str, Any]:
-    """Replace each response from another cluster with a WrongCluster error, so that it is never used as evidence."""
-    return {
-        url: WrongCluster(_describe_wrong_cluster(url, response.header.cluster_id))
-        if not isinstance(response, MemberflowError) and response.header.cluster_id != cluster_id
-        else response
-        for url, response in responses.items()
-    }
-
-
-def _describe_wrong_cluster(url: str, cluster_id: int) -> str:
-    if cluster_id == 0:
-        return f"{url} is a gRPC proxy, not a member; use the members' own client URLs"
-    return f"{url} belongs to cluster {cluster_id:x}"
 
 
 def owners_of(url: str, members: Collection[Member], endpoints: Collection[str]) -> set[str]:

@@ -14,7 +14,7 @@ from itertools import compress
 from math import inf
 from typing import Any
 
-from memberflow.etcd import agreement, parsing
+from memberflow.etcd import identity, parsing
 from memberflow.etcd.rpc import PAGE_TIMEOUT, Page
 from memberflow.etcd.scheduler import Scheduler
 from memberflow.etcd.status_check import LOCAL_LIST_REQUEST, STATUS_REQUEST, ReadFunction, StatusCheck, successful
@@ -71,7 +71,7 @@ def find_blocked(
         *(partial(page, url, "/metrics", BLOCKED_PROBE_TIMEOUT) for url in urls),
     ]
     statuses, lists, *pages = scheduler.gather(requests)
-    lists = successful(agreement.reject_other_clusters(lists, check.cluster_id))
+    lists = successful(identity.reject_other_clusters(lists, check.cluster_id))
     blocked = {}
     for url, metrics in zip(urls, pages, strict=True):
         local_id = parsing.read_local_id(metrics.body)

@@ -14,7 +14,7 @@ from memberflow.membership.model.verdicts import Refuse
 from memberflow.membership.preflight.facts import OtherChanges
 from memberflow.membership.reasons.codes import Code
 from memberflow.membership.reasons.failures import Failure
-from memberflow.membership.rules.cluster import refuse_changed_id
+from memberflow.membership.rules.identity import refuse_changed_id
 
 JOIN = RequestedChange("join", (NEW_URL,), "etcd-9")
 REMOVE = RequestedChange("remove", old="etcd-3")

@@ -18,7 +18,7 @@ from memberflow.membership.model.status import Alarm, State
 from memberflow.membership.model.verdicts import Ready
 from memberflow.membership.reasons.codes import Code
 from memberflow.membership.reasons.failures import Failure
-from memberflow.membership.rules.cluster import refuse_changed_id
+from memberflow.membership.rules.identity import refuse_changed_id
 from memberflow.membership.rules.old_member import EarlierRuns, check_old_member
 from memberflow.membership.rules.refusals import refuse_without_good_majority
 from memberflow.membership.steps import REMOVE

@@ -1,9 +1,27 @@
-"""Which etcd cluster a name in the clusters file means."""
+"""
+Which etcd cluster a name in the clusters file means. Every decision about that is made here.
+
+A name means one cluster: the one with the recorded ID. That is `cluster_id` in the clusters file, or else the ID in the
+outcome of the last successful change. Without either, it is the cluster to which the endpoints lead.
+
+1. Nothing from a cluster with another ID is used: no status, no member list and no auth token.
+2. If the configured endpoints fail, the cluster is sought at the voters of the last successful change.
+3. A running change stays with the cluster of its first status check.
+
+`activities/identity.py` looks up the recorded ID and connects, and `etcd/identity.py` reads the IDs in etcd's
+responses. An ID cannot tell apart the halves of a cluster that --force-new-cluster has split. Only their member lists
+can, which is why a worker's first status check waits for every endpoint.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections import Counter
+from collections.abc import Iterable, Mapping
 
+from memberflow.membership.model.status import ClusterStatus
+from memberflow.membership.model.verdicts import Refuse
+from memberflow.membership.reasons.errors import WrongCluster
+from memberflow.membership.reasons.failures import Failure
 from memberflow.membership.reasons.lists import join_words
 
 #: etcd derives the ID from the founding members' peer URLs and the token, and a disk clone keeps it.
@@ -12,6 +30,79 @@ SHARED_ID_HINT = (
     "founded with the same peer URLs and token), give each entry its own `task_queue`, and start a worker for it with "
     "`memberflow worker --serve QUEUE`"
 )
+
+
+def select_cluster(cluster_by_url: Mapping[str, str], expected_id: str, previous_id: str) -> str:
+    """
+    Return the ID of the cluster that a status check is about, given the ID with which each URL has responded.
+
+    With an `expected_id`, that is the result. Raises WrongCluster if only other clusters have responded.
+
+    Without one, `previous_id`, the result of the last check, is preferred. Raises WrongCluster if several clusters have
+    responded, and that is not one of them. The result is empty if none has responded.
+    """
+    found_ids = set(cluster_by_url.values())
+    if expected_id:
+        if found_ids and expected_id not in found_ids:
+            raise wrong_cluster_error(cluster_by_url, expected_id)
+        return expected_id
+    if previous_id in found_ids:
+        return previous_id
+    if len(found_ids) > 1:
+        raise _mixed_clusters_error(cluster_by_url)
+    return next(iter(found_ids), "")
+
+
+def require_configured_id(change_cluster_id: str, configured_id: str) -> None:
+    """Raise WrongCluster if the clusters file has an ID, and it is not the one that a change has started on."""
+    if configured_id not in ("", change_cluster_id):
+        raise WrongCluster(
+            f"this change started on cluster {change_cluster_id}, but the clusters file has cluster_id {configured_id}"
+        )
+
+
+def refuse_changed_id(status: ClusterStatus, previous_id: str, file: object = "the clusters file") -> Refuse | None:
+    """Refuse a cluster whose ID differs from `previous_id`, which is empty if there were no earlier changes."""
+    if previous_id in ("", status.cluster_id):
+        return None
+    message = (
+        f"the endpoints lead to cluster {status.cluster_id}, but earlier changes were made to cluster {previous_id}"
+    )
+    return Refuse(message, hint_for_other_cluster(status.cluster_id, file), Failure.WRONG_CLUSTER)
+
+
+def hint_for_other_cluster(found_id: str, file: object) -> str:
+    """Return both explanations for an unexpected cluster ID. `file` is the worker's clusters file."""
+    return (
+        f"if an outdated endpoint now belongs to another cluster, correct the endpoints in {file}. If the cluster was "
+        f'restored or rebuilt instead, set this in its entry there: `cluster_id = "{found_id}"`'
+    )
+
+
+def wrong_cluster_error(cluster_by_url: Mapping[str, str], expected_id: str) -> WrongCluster:
+    """Return the error for URLs of which none belongs to the expected cluster."""
+    causes = (f"{url} belongs to cluster {i}, not to cluster {expected_id}" for url, i in cluster_by_url.items())
+    error = WrongCluster("; ".join(causes))
+    found_ids = set(cluster_by_url.values())
+    if len(found_ids) == 1:
+        error.found_id = found_ids.pop()
+    return error
+
+
+def _mixed_clusters_error(cluster_by_url: Mapping[str, str]) -> WrongCluster:
+    """Return the error for endpoints that belong to different clusters, naming those in the minority."""
+    (majority_id, top_count), (_, runner_up_count) = Counter(cluster_by_url.values()).most_common(2)
+    is_tie = top_count == runner_up_count
+    outliers = [url for url, found in cluster_by_url.items() if is_tie or found != majority_id]
+    causes = "; ".join(f"{url} belongs to cluster {cluster_by_url[url]}" for url in outliers)
+    if is_tie:
+        return WrongCluster(causes)
+    error = WrongCluster(f"{causes}, but the other endpoints belong to cluster {majority_id}")
+    error.hint = (
+        f"remove {join_words(outliers)} from `endpoints` in the clusters file; "
+        "a removed member may have been restarted there as a new cluster"
+    )
+    return error
 
 
 def describe_shared_id(clusters: Iterable[str], cluster_id: str) -> str:
