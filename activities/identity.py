@@ -2,21 +2,19 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection
-from typing import TypeVar
+from collections.abc import Callable, Collection, Iterator
+from contextlib import contextmanager
 
 from activities.clusters_file import Clusters
 from activities.past_changes import last_successful_outcome
 from activities.temporal_client import TemporalClient
 from memberflow.membership.etcd import Etcd
-from memberflow.membership.model.status import ClusterStatus
+from memberflow.membership.model.status import ClusterStatus, Member
 from memberflow.membership.model.verdicts import Refuse
-from memberflow.membership.reasons.errors import ClusterUnreachable, WrongCluster
-from memberflow.membership.rules.identity import hint_for_other_cluster, refuse_changed_id
+from memberflow.membership.reasons.errors import ClusterUnreachable, MemberflowError, WrongCluster
+from memberflow.membership.rules.identity import hint_for_other_cluster, refuse_changed_id, require_recorded_cluster
 from memberflow.payloads.activity_io import PreflightInput, StepInput
 from memberflow.payloads.apply import CompareInput
-
-T = TypeVar("T")
 
 
 def connect_for_change(clusters: Clusters, cluster: str, cluster_id: str, voter_urls: Collection[str]) -> Etcd:
@@ -27,6 +25,67 @@ def connect_for_change(clusters: Clusters, cluster: str, cluster_id: str, voter_
 def connect_for_step(clusters: Clusters, step_input: StepInput) -> Etcd:
     """Return a client for the change to which a step belongs."""
     return connect_for_change(clusters, step_input.cluster, step_input.context.cluster_id, step_input.voter_urls)
+
+
+def check_status_for_command(
+    cluster: str, clusters: Clusters, temporal: TemporalClient, *, all_endpoints: bool = False
+) -> tuple[Etcd, ClusterStatus]:
+    """
+    Run the first status check of a command, and return the client and the status. Raises MemberflowError.
+
+    If the entry has no `cluster_id`, the status may be that of another cluster: see `refuse_other_cluster`.
+    """
+    etcd = clusters.connect(cluster)
+    with _hint_for_other_cluster(clusters):
+        try:
+            status = etcd.check_status(all_endpoints=all_endpoints)
+        except (ClusterUnreachable, WrongCluster) as error:
+            etcd = _fall_back(etcd, error, cluster, clusters, temporal)
+            return etcd, etcd.check_status(all_endpoints=all_endpoints)
+        # A worker that has been running also reaches the cluster through the voters that it has discovered.
+        require_recorded_cluster(etcd.identify_endpoints(status), status.cluster_id)
+        return etcd, status
+
+
+def list_members(cluster: str, clusters: Clusters, temporal: TemporalClient) -> tuple[Member, ...]:
+    """Return the members of the recorded cluster, for the worker's metrics. Raises MemberflowError."""
+    etcd = clusters.connect(cluster)
+    try:
+        return etcd.members()
+    except (ClusterUnreachable, WrongCluster) as error:
+        return _fall_back(etcd, error, cluster, clusters, temporal).members()
+
+
+def _fall_back(etcd: Etcd, error: MemberflowError, cluster: str, clusters: Clusters, temporal: TemporalClient) -> Etcd:
+    """
+    Return a client with which to try again after `error`. If there is none, raise that error or a more specific one.
+
+    The client also knows the voters of the last successful change, because every member in the clusters file may since
+    have been replaced.
+    """
+    outcome = temporal.call_or_default(last_successful_outcome(temporal.client, cluster), None)
+    past_id = outcome.cluster_id if outcome else None
+    recorded_id = clusters.cluster_id(cluster) or past_id
+    if not recorded_id:
+        raise error
+    require_recorded_cluster(etcd.identify_endpoints(None), recorded_id)
+    # After a restore, the clusters file has a newer ID than that change.
+    if outcome and past_id == recorded_id:
+        return etcd.pinned_to(recorded_id, outcome.voter_urls)
+    if isinstance(error, WrongCluster):
+        return etcd  # only an outdated connection has led to the other cluster
+    raise error
+
+
+@contextmanager
+def _hint_for_other_cluster(clusters: Clusters) -> Iterator[None]:
+    """Give a WrongCluster error that has found exactly one other cluster the hint with that cluster's ID."""
+    try:
+        yield
+    except WrongCluster as error:
+        if error.found_id:
+            error.hint = hint_for_other_cluster(error.found_id, clusters.path)
+        raise
 
 
 def check_status_and_identity(
@@ -42,11 +101,12 @@ def check_status_and_identity(
     to its argument of that name.
     """
     cluster = activity_input.cluster
-    if activity_input.cluster_id:
-        etcd = connect_for_change(clusters, cluster, activity_input.cluster_id, activity_input.voter_urls)
+    if pinned := activity_input.pinned_cluster:
+        etcd = connect_for_change(clusters, cluster, pinned.cluster_id, pinned.voter_urls)
         return etcd, etcd.check_status(), None
-    etcd, status = connect_with_fallback(cluster, clusters, temporal, lambda etcd: etcd.check_status())
-    if not (refusal := refuse_other_cluster(cluster, status, clusters, temporal, workaround(status))):
+    etcd, status = check_status_for_command(cluster, clusters, temporal)
+    refusal = refuse_other_cluster(cluster, status, clusters, temporal, workaround(status))
+    if not refusal:
         clusters.record_cluster_id(cluster, status.cluster_id)
     return etcd, status, refusal
 
@@ -64,28 +124,3 @@ def refuse_other_cluster(
         return None
     outcome = temporal.call_or_default(last_successful_outcome(temporal.client, cluster), None, workaround)
     return refuse_changed_id(status, outcome.cluster_id or "", clusters.path) if outcome else None
-
-
-def connect_with_fallback(
-    cluster: str, clusters: Clusters, temporal: TemporalClient, probe: Callable[[Etcd], T]
-) -> tuple[Etcd, T]:
-    """
-    Connect to a cluster, and return the client and the result of `probe`. Raises MemberflowError if that fails.
-
-    If the configured endpoints fail, fall back to the voter URLs that the last successful change recorded. Every member
-    in the clusters file may since have been replaced, or bootstrapped again as a different cluster.
-    """
-    etcd = clusters.connect(cluster)
-    try:
-        try:
-            return etcd, probe(etcd)
-        except (ClusterUnreachable, WrongCluster):
-            outcome = temporal.call_or_default(last_successful_outcome(temporal.client, cluster), None)
-            # After a restore, the clusters file has a newer ID than that change.
-            if not outcome or not outcome.cluster_id or clusters.cluster_id(cluster) not in ("", outcome.cluster_id):
-                raise
-            etcd = etcd.pinned_to(outcome.cluster_id, outcome.voter_urls)
-            return etcd, probe(etcd)
-    except WrongCluster as error:
-        error.hint = hint_for_other_cluster(error.found_id, clusters.path) if error.found_id else error.hint
-        raise

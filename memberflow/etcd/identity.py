@@ -3,11 +3,20 @@
 from __future__ import annotations
 
 from collections.abc import Collection
+from functools import partial
 
 from memberflow.etcd.parsing import hex_id
-from memberflow.etcd.rpc import Responses
+from memberflow.etcd.rpc import Issuers, Responses, RpcClient, Token
+from memberflow.etcd.scheduler import Scheduler
+from memberflow.etcd.stubs import rpc_pb2
+from memberflow.membership.etcd import ConnectionConfig
+from memberflow.membership.model.status import ClusterStatus
+from memberflow.membership.names import parse_url
 from memberflow.membership.reasons.errors import MemberflowError, WrongCluster
 from memberflow.membership.rules.identity import select_cluster
+
+# The timeout in seconds for asking an endpoint for its cluster ID.
+IDENTIFY_TIMEOUT = 2.0
 
 
 def normalize_id(cluster_id: str) -> str:
@@ -45,3 +54,41 @@ def _describe_wrong_cluster(url: str, cluster_id: int) -> str:
     if cluster_id == 0:
         return f"{url} is a gRPC proxy, not a member; use the members' own client URLs"
     return f"{url} belongs to cluster {cluster_id:x}"
+
+
+def find_confirming_endpoint(access: ConnectionConfig, status: ClusterStatus, token: Token | None) -> str | None:
+    """
+    Return a configured endpoint that leads to the cluster of `status`, or None if that check does not show one.
+
+    A member's own IP address needs no further request. A name or a load balancer may have been pointed at another
+    cluster while the connection stayed open, so it is asked again on a new connection, with the worker's `token`.
+    """
+    responding = [url for member in status.statuses.values() for url in member.urls if url in access.endpoints]
+    advertised = {url for member in status.members for url in member.client_urls}
+    for url in responding:
+        if url in advertised and parse_url(url).ip:
+            return url
+    if responding and _read_cluster_id(access, responding[0], token) == status.cluster_id:
+        return responding[0]
+    return None
+
+
+def identify_endpoints(access: ConnectionConfig, scheduler: Scheduler) -> dict[str, str | MemberflowError]:
+    """
+    Return the cluster ID or the error of each configured endpoint, on a new connection and with a token of its own.
+
+    Another cluster would reject the worker's token or, if it was restored from a snapshot, let the request time out.
+    """
+    results = scheduler.gather(partial(_read_cluster_id, access, url, None) for url in access.endpoints)
+    return dict(zip(access.endpoints, results, strict=True))
+
+
+def _read_cluster_id(access: ConnectionConfig, url: str, token: Token | None) -> str | MemberflowError:
+    """Ask an endpoint for its cluster ID on a new connection. Without `token`, log in there if a user is configured."""
+    rpc = RpcClient(access)
+    rpc.token = token
+    issuers = Issuers([] if token else [url])
+    response = rpc.read([url], "Status", rpc_pb2.StatusRequest(), IDENTIFY_TIMEOUT, issuers)[url]
+    if isinstance(response, MemberflowError):
+        return response
+    return hex_id(response.header.cluster_id) or WrongCluster(_describe_wrong_cluster(url, 0))

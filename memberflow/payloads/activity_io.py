@@ -51,6 +51,14 @@ class StatusCheckResult:
 
 
 @dataclass(frozen=True)
+class PinnedCluster:
+    """The cluster that a running change or apply stays with, as of its last status check."""
+
+    cluster_id: str
+    voter_urls: tuple[str, ...]
+
+
+@dataclass(frozen=True)
 class PreflightInput:
     """The input for a preflight: the request, and what the change has learned so far."""
 
@@ -71,6 +79,13 @@ class PreflightInput:
     revision_conflicts: tuple[tuple[str, str], ...] = ()
     #: The `voters_before` of the previous preflight.
     voters_before: int = 0
+    #: The cluster of the apply that has started this change. None for any other change.
+    apply_cluster: PinnedCluster | None = None
+
+    @property
+    def pinned_cluster(self) -> PinnedCluster | None:
+        """The cluster to check. None if that has yet to be determined from the clusters file."""
+        return PinnedCluster(self.cluster_id, self.voter_urls) if self.cluster_id else self.apply_cluster
 
     @property
     def is_first(self) -> bool:

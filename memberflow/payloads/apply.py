@@ -13,6 +13,7 @@ from memberflow.membership.desired_state import PlannedChange
 from memberflow.membership.model.verdicts import Check, Wait
 from memberflow.membership.names import MAX_PEER_URLS, Name
 from memberflow.membership.reasons.reason import Reason
+from memberflow.payloads.activity_io import PinnedCluster
 from memberflow.payloads.ids import apply_id
 from memberflow.payloads.lock import LockState
 from memberflow.payloads.requests import (
@@ -98,6 +99,11 @@ class CompareInput:
     def is_first(self) -> bool:
         """Whether this is the first comparison of the apply."""
         return not self.cluster_id
+
+    @property
+    def pinned_cluster(self) -> PinnedCluster | None:
+        """The cluster to check. None if that has yet to be determined from the clusters file."""
+        return PinnedCluster(self.cluster_id, self.voter_urls) if self.cluster_id else None
 
     @property
     def cluster(self) -> str:

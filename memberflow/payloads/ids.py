@@ -16,6 +16,8 @@ APPLY, APPLY_TYPE = "apply", "ApplyMembers"
 
 #: The memo key for the member env. Only the change's own workflow writes it.
 MEMBER_ENV = "member_env"
+#: The memo key with which an apply passes its `PinnedCluster` to each of its changes.
+APPLY_CLUSTER = "apply_cluster"
 
 
 def change_id(cluster: str, operation: Operation, member: str) -> str:

@@ -13,7 +13,6 @@ from rejecting_proxy import rejecting_proxy
 
 from memberflow.local.processes import free_port
 from memberflow.membership.reasons.codes import Code
-from support.harness.core import dead_follower
 from support.harness.relay import Relay
 
 GATES = (("ok-to-stop", "prod", "etcd-1", "--min-uptime", "0s"), ("status", "prod", "--check", "--min-uptime", "0s"))
@@ -113,16 +112,23 @@ def test_past_changes_protect_an_entry_without_cluster_id(site):
     assert site.run("status", "prod", "--json").json["reason_code"] == "ClusterUnreachable"
 
 
-def test_cluster_id_and_past_changes_lead_back_to_the_cluster(site):
+def test_past_changes_lead_back_to_the_cluster_only_if_the_endpoints_are_unreachable(site):
+    """After a migration, the operator has edited `endpoints` but not `cluster_id`, and the old cluster still runs."""
     site.record_a_change()
-    site.file.write_text(f'{site.file.read_text()}cluster_id = "{site.own_id}"\n')
-    dead = dead_follower(site.own)
-    site.reuse_address()
-    survivor = next(member for member in site.own.members if member is not dead)
-    result = site.run("ok-to-stop", "prod", survivor.name, "--min-uptime", "0s")
-    assert (result.code, f"{dead.name} is down" in result.stderr) == (5, True), result
+    entry = f'[clusters.prod]\nendpoints = ["{{}}"]\ncluster_id = "{site.own_id}"\n'
+    site.file.write_text(migrated := entry.format(site.other.members[0].client_url))
+    for command in (GATES[0], JOIN):
+        site.assert_wrong_cluster(5, *command)
+    site.assert_wrong_cluster(1, "setup", "prod", "--refresh")
+    assert site.file.read_text() == migrated
+    retirement = site.run("retire", "prod", "etcd-1", "--timeout", "10s")
+    assert retirement.code == 1, retirement
+    assert "Waiting:" in retirement.stderr
+    assert f'cluster_id = "{site.other_id}"' in retirement.stderr
+
+    site.file.write_text(entry.format(f"http://127.0.0.1:{free_port()}"))
     assert site.run("setup", "prod", "--refresh").code == 0
-    assert set(site.entry()["endpoints"]) - {site.address} == set(site.own.endpoints())
+    assert set(site.entry()["endpoints"]) == set(site.own.endpoints())
 
 
 def test_setup_prints_the_line_for_a_worker_that_reads_another_file(harness, tmp_path):

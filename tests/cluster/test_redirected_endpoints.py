@@ -10,6 +10,7 @@ from support.checks.postconditions import Baseline
 from support.faults.redirect import another_cluster, redirect_endpoints, reports_wrong_cluster, restore_endpoints
 from support.harness.core import Cluster, Harness, Join, LocalMember, eventually, once
 from support.harness.relay import Fault
+from support.harness.running_apply import Apply
 
 
 @pytest.fixture
@@ -79,6 +80,22 @@ def test_lost_promote_response_is_reconciled_after_redirect(harness, other):
     assert (result.code, result.json["outcome"]) == (0, "promoted"), result
     assert cluster.counts() == (1, 1, 0)
     before.assert_joined(new)
+
+
+def test_running_apply_stays_with_its_cluster(harness, other, tmp_path):
+    """Its second join starts after the endpoints have been edited, when a new command is refused."""
+    cluster = harness.cluster(1, fresh=True)
+    cluster.single_use = True
+    first, second = cluster.new_member(), cluster.new_member()
+    apply = Apply(cluster, tmp_path, [first, second])
+    eventually(apply.path(first).exists, "the first member env")
+    cluster.endpoints_override = [other.client_url]
+    harness.write_clusters_file()
+    apply.start_members()
+    result = apply.command.wait()
+    assert result.code == 0, result
+    assert list(cluster.roles().values()) == ["voter"] * 3
+    assert "WrongCluster" in harness.run("ok-to-stop", cluster.name, first.name, "--json").stdout
 
 
 def test_changed_cluster_id_is_refused_until_configured(harness, other):

@@ -5,8 +5,11 @@ A name means one cluster: the one with the recorded ID. That is `cluster_id` in 
 outcome of the last successful change. Without either, it is the cluster to which the endpoints lead.
 
 1. Nothing from a cluster with another ID is used: no status, no member list and no auth token.
-2. If the configured endpoints fail, the cluster is sought at the voters of the last successful change.
-3. A running change stays with the cluster of its first status check.
+2. If no configured endpoint leads to the recorded cluster and one leads to another, a command fails with WrongCluster.
+   The operator may have moved there on purpose, and an answer about the old cluster would be taken for the new one.
+3. If the endpoints are merely unreachable, the cluster is sought at the voters that the worker has discovered, and at
+   those of the last successful change.
+4. A running change or apply stays with the cluster of its first status check, and so do the changes of that apply.
 
 `activities/identity.py` looks up the recorded ID and connects, and `etcd/identity.py` reads the IDs in etcd's
 responses. An ID cannot tell apart the halves of a cluster that --force-new-cluster has split. Only their member lists
@@ -20,7 +23,8 @@ from collections.abc import Iterable, Mapping
 
 from memberflow.membership.model.status import ClusterStatus
 from memberflow.membership.model.verdicts import Refuse
-from memberflow.membership.reasons.errors import WrongCluster
+from memberflow.membership.reasons.errors import ClusterUnreachable, MemberflowError, WrongCluster
+from memberflow.membership.reasons.etcd_errors import AUTH_ERRORS, Kind, has_kind
 from memberflow.membership.reasons.failures import Failure
 from memberflow.membership.reasons.lists import join_words
 
@@ -51,6 +55,28 @@ def select_cluster(cluster_by_url: Mapping[str, str], expected_id: str, previous
     if len(found_ids) > 1:
         raise _mixed_clusters_error(cluster_by_url)
     return next(iter(found_ids), "")
+
+
+def require_recorded_cluster(endpoints: Mapping[str, str | MemberflowError], recorded_id: str) -> None:
+    """
+    Raise WrongCluster if no configured endpoint leads to the recorded cluster, and one leads to another.
+
+    `endpoints` has the cluster ID or the error of each. One that responds without revealing its ID may still belong to
+    the recorded cluster, so its error is raised instead: the operator must not be told to accept the other cluster.
+    """
+    cluster_by_url = {url: result for url, result in endpoints.items() if isinstance(result, str)}
+    if recorded_id in cluster_by_url.values():
+        return
+    errors = [result for result in endpoints.values() if isinstance(result, MemberflowError)]
+    for error in errors:
+        if has_kind(error, *AUTH_ERRORS):
+            raise error
+    if not cluster_by_url:
+        return
+    for error in errors:
+        if has_kind(error, Kind.NoLeader):  # a member issues no auth token during an election
+            raise ClusterUnreachable(str(error))
+    raise wrong_cluster_error(cluster_by_url, recorded_id)
 
 
 def require_configured_id(change_cluster_id: str, configured_id: str) -> None:
