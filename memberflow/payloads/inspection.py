@@ -94,6 +94,8 @@ class Reachability:
     cluster_id: str = ""
     #: The `cluster_id` in the clusters file. Empty if the entry has none.
     configured_id: str = ""
+    #: The task queue in the clusters file, which tells apart clusters with the same ID.
+    configured_queue: str = ""
     #: The client URLs configured in the clusters file.
     endpoints: tuple[str, ...] = ()
     #: None if the cluster is unreachable.

@@ -192,3 +192,5 @@ def test_setup_and_doctor_warn_about_a_repeated_cluster_id(harness, machine):
     assert f"clusters prod and staging have the same cluster ID ({cluster_id})" in warning
     assert "task_queue" in warning
     assert len(doctor_warnings(machine, Code.CLUSTER_ID_REPEATED)) == 2
+    machine.file.write_text(f'{machine.file.read_text()}task_queue = "staging"\n')
+    assert doctor_warnings(machine, Code.CLUSTER_ID_REPEATED) == []

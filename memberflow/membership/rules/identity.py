@@ -31,8 +31,8 @@ from memberflow.membership.reasons.lists import join_words
 #: etcd derives the ID from the founding members' peer URLs and the token, and a disk clone keeps it.
 SHARED_ID_HINT = (
     "if they are one etcd cluster, list it under only one name. If they are not (one is a disk clone, or both were "
-    "founded with the same peer URLs and token), give each entry its own `task_queue`, and start a worker for it with "
-    "`memberflow worker --serve QUEUE`"
+    "founded with the same peer URLs and token), give each entry its own `task_queue`. With a shared Temporal, "
+    "also start a worker for it: `memberflow worker --serve QUEUE`"
 )
 
 
