@@ -64,5 +64,6 @@ class DedicatedWorker:
         """Start a join, and return its new member, not yet started, once the learner has been added."""
         new = self.real.new_member()
         result = self.run("join", self.cluster, new.name, "--peer-url", new.peer_url, "--until", "added", "--json")
-        assert (result.code, result.json["outcome"]) == (0, "added"), result
+        assert result.code == 0, result
+        assert result.json["outcome"] == "added", result
         return new

@@ -54,7 +54,8 @@ def test_only_a_voter_that_no_open_change_removes_gets_the_advice_to_replace_it(
     cluster.remove(first.name, "--force")
     wait_until_queued(cluster, f"memberflow:{cluster.name}:remove:{first.name}")
     no_hint, hint = sorted(hints(cluster, Code.VOTER_DOWN))
-    assert (no_hint, f"memberflow replace {cluster.name} {cluster.id_of(second)}" in hint) == ("", True)
+    assert no_hint == ""
+    assert f"memberflow replace {cluster.name} {cluster.id_of(second)}" in hint
 
     replacement = cluster.replace(cluster.id_of(second), cluster.new_member())
     wait_until_queued(cluster, cluster.workflow_id(replacement.new, "replace"))
@@ -72,7 +73,8 @@ def test_apply_covers_the_members_that_it_has_not_reached_yet(harness, tmp_path)
     unlisted.kill()
 
     no_hint, hint = sorted(hints(cluster, Code.VOTER_DOWN))
-    assert (no_hint, f"memberflow replace {cluster.name} {listed_id}" in hint) == ("", True)
+    assert no_hint == ""
+    assert f"memberflow replace {cluster.name} {listed_id}" in hint
 
 
 def test_join_of_a_voter_that_etcdctl_added(harness):

@@ -58,7 +58,8 @@ def test_yes_applies_the_plan(cluster, unlisted, members_file, interactive, from
     assert cluster.changes() == []
     command.terminal.type("yes\n")
     code, screen = command.wait()
-    assert (code, f"Applied 1 change to {cluster.name}" in screen) == (0, True), screen
+    assert code == 0, screen
+    assert f"Applied 1 change to {cluster.name}" in screen, screen
     assert_only_removed(cluster, unlisted)
 
 
@@ -77,19 +78,23 @@ def test_any_other_reply_starts_nothing(cluster, members_file, interactive, repl
     command.wait_for_text(PROMPT)
     command.terminal.type(reply)
     code, screen = command.wait()
-    assert (code, screen.splitlines()[-1]) == (exit_code, f"Error: {message}"), screen
-    assert (cluster.changes(), list(cluster.harness.executions.running(cluster.name))) == ([], [])
+    assert code == exit_code, screen
+    assert screen.splitlines()[-1] == f"Error: {message}", screen
+    assert cluster.changes() == []
+    assert list(cluster.harness.executions.running(cluster.name)) == []
 
 
 def test_yes_option_skips_the_prompt(cluster, unlisted, members_file, interactive):
     code, screen = interactive("apply", cluster.name, "--from", members_file.name, "--prune", "--yes").wait(30)
-    assert (code, PROMPT in screen) == (0, False), screen
+    assert code == 0, screen
+    assert PROMPT not in screen, screen
     assert_only_removed(cluster, unlisted)
 
 
 def test_no_prompt_without_a_terminal(harness, cluster, unlisted, members_file):
     result = harness.run("apply", cluster.name, "--from", str(members_file), "--prune")
-    assert (result.code, PROMPT in result.stderr) == (0, False), result
+    assert result.code == 0, result
+    assert PROMPT not in result.stderr, result
     assert_only_removed(cluster, unlisted)
 
 
@@ -98,8 +103,12 @@ def test_no_prompt_if_nothing_would_be_removed(cluster, interactive, tmp_path):
     path, args = tmp_path / "members.txt", ("apply", cluster.name, "--from", "members.txt", "--prune")
     path.write_text(format_members(cluster.members))
     code, screen = interactive(*args).wait(30)
-    assert (code, PROMPT in screen, "No changes: " in screen) == (0, False, True), screen
+    assert code == 0, screen
+    assert PROMPT not in screen, screen
+    assert "No changes: " in screen, screen
     new = cluster.new_member()
     path.write_text(format_members(cluster.members))
     code, screen = interactive(*args, "--member", new.name).wait(30)
-    assert (code, PROMPT in screen, f"Added {new.name} " in screen) == (0, False, True), screen
+    assert code == 0, screen
+    assert PROMPT not in screen, screen
+    assert f"Added {new.name} " in screen, screen

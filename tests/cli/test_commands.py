@@ -51,9 +51,11 @@ def test_invalid_usage_exits_with_2(harness, args, message):
     """The message names the mistake. With --json, it is also printed on stdout."""
     commands = harness.command(*args), harness.command(*args, "--json")
     result, as_json = (command.wait() for command in commands)
-    assert (result.code, result.stdout) == (2, ""), result
+    assert result.code == 2, result
+    assert result.stdout == "", result
     assert message in " ".join(result.stderr.split())
-    assert (as_json.code, as_json.json["code"]) == (2, 2), as_json
+    assert as_json.code == 2, as_json
+    assert as_json.json["code"] == 2, as_json
     assert message in as_json.json["error"]
 
 
@@ -61,7 +63,8 @@ def test_unreachable_temporal_fails_fast(harness):
     env = {**clean_environment(), "TEMPORAL_ADDRESS": f"127.0.0.1:{free_port()}"}
     started_at = time.monotonic()
     result = harness.run("join", "prod", "n", "--peer-url", "http://a:1", "--json", env=env)
-    assert (result.code, result.json["code"]) == (3, 3), result
+    assert result.code == 3, result
+    assert result.json["code"] == 3, result
     assert "is unreachable" in result.json["error"]
     assert result.json["error"] in result.stderr
     assert time.monotonic() - started_at < FAIL_FAST_TIMEOUT
@@ -71,7 +74,8 @@ def test_missing_worker_fails_fast_and_starts_nothing(harness):
     env = {**harness.env, "MEMBERFLOW_TASK_QUEUE": "nobody-polls-this"}
     started_at = time.monotonic()
     result = harness.run("join", "prod", "n", "--peer-url", "http://a:1", "--json", env=env)
-    assert (result.code, result.json["code"]) == (3, 3), result
+    assert result.code == 3, result
+    assert result.json["code"] == 3, result
     assert "no worker is polling task queue 'nobody-polls-this'" in result.json["error"]
     assert time.monotonic() - started_at < FAIL_FAST_TIMEOUT
     assert harness.run("watch", "prod", "n").code == 2
@@ -87,16 +91,20 @@ def test_missing_worker_fails_fast_and_starts_nothing(harness):
 def test_invalid_temporal_configuration_exits_with_2(harness, env, message):
     """`doctor` reports it as a failed check. The SDK alone would silently ignore a missing file."""
     result = harness.run("status", "prod", env={**harness.env, **env})
-    assert (result.code, message in result.stderr) == (2, True), result
+    assert result.code == 2, result
+    assert message in result.stderr, result
     result = harness.run("doctor", "--json", env={**harness.env, **env})
     assert result.code == 2, result
     [check] = result.json["checks"]
-    assert (check["check"], check["ok"], message in check["message"]) == ("configuration", False, True)
+    assert check["check"] == "configuration"
+    assert check["ok"] is False
+    assert message in check["message"]
 
 
 def test_temporal_client_certificate_without_key_exits_with_2(harness):
     result = harness.run("status", "prod", env={**harness.env, "TEMPORAL_TLS_CLIENT_CERT_DATA": "x"})
-    assert (result.code, "invalid Temporal configuration: " in result.stderr) == (2, True), result
+    assert result.code == 2, result
+    assert "invalid Temporal configuration: " in result.stderr, result
 
 
 @pytest.mark.timeout(900)
@@ -195,7 +203,8 @@ def test_worker_script_accepts_the_same_options(harness, tmp_path):
         return subprocess.run(command, env=env, capture_output=True, text=True, timeout=60, check=False)
 
     served = worker("--serve", "other", "--serve", "far-away")
-    assert (served.returncode, "none.toml: No such file" in served.stderr) == (2, True), served
+    assert served.returncode == 2, served
+    assert "none.toml: No such file" in served.stderr, served
     assert "--serve QUEUE" in worker("--help").stdout
     assert worker("--sreve", "far-away").returncode == 2
 

@@ -159,7 +159,8 @@ def test_demo_runs_from_directory_outside_default_sys_path(etcd_binary, tmp_path
     env = {**clean_environment(), **program_variables()}
     command = [sys._base_executable, "-P", "-c", program, "demo"]
     result = subprocess.run(command, env=env, capture_output=True, text=True, timeout=120, check=False)
-    assert (result.returncode, "Added etcd-4 to demo as a voter" in result.stderr) == (0, True), result
+    assert result.returncode == 0, result
+    assert "Added etcd-4 to demo as a voter" in result.stderr, result
 
 
 def test_failed_demo_reports_the_cause(demo):
@@ -174,7 +175,8 @@ def test_failed_demo_reports_the_cause(demo):
     )
     result = instance.command.wait(EXIT_TIMEOUT)
     cancel.discard()
-    assert (result.code, "Error: Rolled back the join of etcd-4: cancelled by " in result.stderr) == (1, True), result
+    assert result.code == 1, result
+    assert "Error: Rolled back the join of etcd-4: cancelled by " in result.stderr, result
 
 
 @pytest.mark.parametrize("step", [ETCD_STARTING, TEMPORAL_STARTING, LEARNER_ADDED])
@@ -184,7 +186,8 @@ def test_interrupted_demo_leaves_no_processes(demo, step):
     instance.wait_for_output(re.escape(step))
     eventually(lambda: all(instance.count_processes("memberflow.local.relay", "--data-dir")), "its first processes")
     result = instance.signal_and_wait(signal.SIGINT)
-    assert (result.code, result.json["code"]) == (130, 130), result
+    assert result.code == 130, result
+    assert result.json["code"] == 130, result
     assert instance.processes() == {}
 
 
@@ -251,5 +254,6 @@ def test_keep_leaves_demo_running_until_interrupted(demo):
     ]
     assert instance.command.is_running()
     result = instance.signal_and_wait(signal.SIGINT)
-    assert (result.code, result.stdout) == (130, ""), result
+    assert result.code == 130, result
+    assert result.stdout == "", result
     assert instance.processes() == {}

@@ -35,15 +35,18 @@ def test_mistakes_on_the_way_to_a_replacement(harness, tmp_path):
     same_name = harness.run("replace", cluster.name, "etcd-3", "etcd-3", *options)
     assert suggested(same_name, "replace") == ["replace", cluster.name, old_id, "etcd-3", *options], same_name
     typo = harness.run("replace", cluster.name, "etcd3", "etcd-5", *options)
-    assert (typo.code, "--ignore-missing" in typo.stderr) == (5, False), typo
+    assert typo.code == 5, typo
+    assert "--ignore-missing" not in typo.stderr, typo
     assert harness.run(*suggested(typo, "replace")).code == 0
     new.start(dict(line.split("=", 1) for line in file.read_text().splitlines()))
     assert "Replaced etcd-3 with etcd-5" in harness.run("watch", cluster.name, "etcd-5").stdout
 
     rerun = harness.run(*suggested(typo, "replace"))
-    assert (rerun.code, "etcd-3 was already replaced with etcd-5" in rerun.stdout) == (0, True), rerun
+    assert rerun.code == 0, rerun
+    assert "etcd-3 was already replaced with etcd-5" in rerun.stdout, rerun
     unknown = harness.run("replace", cluster.name, "etcd-8", "etcd-5", *options, "--ignore-missing")
-    assert (unknown.code, unknown.stdout.startswith("Nothing to remove: etcd-8 is not")) == (0, True), unknown
+    assert unknown.code == 0, unknown
+    assert unknown.stdout.startswith("Nothing to remove: etcd-8 is not"), unknown
 
 
 def test_client_port_as_peer_port_leads_to_cancel(harness):
@@ -54,11 +57,13 @@ def test_client_port_as_peer_port_leads_to_cancel(harness):
     eventually(lambda: "to start" in waiting.stderr_so_far(), "the wait for the new member")
     waiting.interrupt()
     warning = " ".join(waiting.wait().stderr.partition("Warning: ")[2].partition("[1/4]")[0].split())
-    assert ("client port" in warning, f"memberflow {' '.join(cancel)}" in warning) == (True, True), warning
+    assert "client port" in warning, warning
+    assert f"memberflow {' '.join(cancel)}" in warning, warning
 
     added = harness.run(*join, "http://127.0.0.1:2379", "--until", "added")
     assert added.stdout.index("memberflow cancel") < added.stdout.index("start etcd"), added
     assert suggested(added, "cancel") == cancel
     assert harness.run(*cancel).code == 0
     corrected = harness.run(*join, new.peer_url, "--until", "added")
-    assert (corrected.code, "memberflow cancel" in corrected.stdout + corrected.stderr) == (0, False), corrected
+    assert corrected.code == 0, corrected
+    assert "memberflow cancel" not in corrected.stdout + corrected.stderr, corrected

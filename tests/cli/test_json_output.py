@@ -26,7 +26,8 @@ def assert_documented(table, *outputs):
     printed = {field for output in outputs for field in printed_fields(output, documented)}
     unexpected = {(path, kind) for path, kind in printed if kind not in documented.get(path, "").split(" or ")}
     missing = documented.keys() - {path for path, kind in printed if kind != "null"}
-    assert (unexpected, missing) == (set(), set()), f"the table `{table}` in docs/reference.md"
+    assert unexpected == set(), f"the table `{table}` in docs/reference.md"
+    assert missing == set(), f"the table `{table}` in docs/reference.md"
 
 
 @pytest.fixture

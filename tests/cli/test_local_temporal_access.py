@@ -103,7 +103,8 @@ def test_ui_root_redirects_to_changes(machine):
     connection = http.client.HTTPConnection("127.0.0.1", int(port), timeout=5)
     connection.request("GET", "/", headers={"Host": f"{host}:{port}"})
     response = connection.getresponse()
-    assert (response.status, "JoinMember" in response.getheader("Location")) == (302, True)
+    assert response.status == 302
+    assert "JoinMember" in response.getheader("Location")
     connection.close()
 
 
@@ -112,7 +113,8 @@ def test_doctor_prints_ui_address_except_in_json(machine):
     ui = machine.supervisor_info()["ui"]
     port = ui.rpartition(":")[2]
     stdout = machine.run("doctor").stdout
-    assert (ui in stdout, f"ssh -L {port}:localhost:{port} " in stdout) == (True, True), stdout
+    assert ui in stdout, stdout
+    assert f"ssh -L {port}:localhost:{port} " in stdout, stdout
     assert port not in machine.run("doctor", "--json").stdout
 
 
@@ -124,9 +126,8 @@ def test_other_user_cannot_reach_dev_server(machine):
     as_other_user = [shutil.which("setpriv"), f"--reuid={OTHER_UID}", f"--regid={OTHER_UID}", "--clear-groups", program]
     refused = count_workflows(machine, *as_other_user)
     # The wording depends on the version of the Temporal CLI.
-    assert (refused.returncode, bool(re.search("failed connecting|permission denied", refused.stderr))) == (1, True), (
-        refused
-    )
+    assert refused.returncode == 1, refused
+    assert re.search("failed connecting|permission denied", refused.stderr), refused
     assert count_workflows(machine, program).returncode == 0
     secret = machine.supervisor_info()["ui"].removeprefix("http://").partition(".")[0]
     process_list = subprocess.run(["ps", "axww", "-o", "args="], capture_output=True, text=True, check=True).stdout

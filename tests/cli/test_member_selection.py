@@ -41,7 +41,9 @@ def test_voter_that_is_named_after_its_machine_id_is_found(harness):
     assert run(cluster, "ok-to-stop", MACHINE_ID, "--min-uptime", "0s", "--timeout", "30s").code == 0
     for outcome in ("removed", "already-removed"):
         result = run(cluster, "remove", MACHINE_ID, "--ignore-missing")
-        assert (result.code, result.json["outcome"], member_id in cluster.roles()) == (0, outcome, False), result
+        assert result.code == 0, result
+        assert result.json["outcome"] == outcome, result
+        assert member_id not in cluster.roles(), result
 
 
 def test_other_spelling_of_a_host_name_is_ambiguous_for_every_command(harness, monkeypatch):
@@ -72,7 +74,8 @@ def test_address_and_k3s_node_name_are_ambiguous(harness):
     for name in ("cp-3", "127.0.0.1"):
         for command in (("retire", name, "--timeout", "0s"), ("remove", name, "--ignore-missing")):
             result = run(cluster, *command)
-            assert (result.code, Failure.AMBIGUOUS_MEMBER in result.stdout) == (5, True), result
+            assert result.code == 5, result
+            assert Failure.AMBIGUOUS_MEMBER in result.stdout, result
             assert member_id in result.stdout, result
     assert retire(cluster, "127.0.0.11") == retire(cluster, "cp-3-00000000") == (0, [])
 
@@ -90,7 +93,8 @@ def test_machine_is_not_retired_while_its_join_waits_without_the_lock(harness):
     eventually(has_released_lock, "the join to wait without the lock")
     for name in ("m4", "127.0.0.14"):
         assert retire(cluster, name, "0s") == (5, Failure.BEING_JOINED)
-    assert (retire(cluster, "m5", "0s"), join.command.is_running()) == ((0, []), True)
+    assert retire(cluster, "m5", "0s") == (0, [])
+    assert join.command.is_running() is True
 
 
 def test_rerun_succeeds_beside_a_successor_with_the_full_host_name(harness):
@@ -102,10 +106,12 @@ def test_rerun_succeeds_beside_a_successor_with_the_full_host_name(harness):
     new.start(run(cluster, "env", new.name).json)
     for _ in range(2):
         result = run(cluster, *replace)
-        assert (result.code, result.json["outcome"]) == (0, "replaced"), result
+        assert result.code == 0, result
+        assert result.json["outcome"] == "replaced", result
     assert retire(cluster, old.name) == (0, [])
     result = run(cluster, "remove", old.name, "--ignore-missing")
-    assert (result.code, result.json["outcome"]) == (0, "already-removed"), result
+    assert result.code == 0, result
+    assert result.json["outcome"] == "already-removed", result
     assert retire(cluster, old.name.upper(), "0s") == (5, Failure.AMBIGUOUS_MEMBER)
     assert cluster.roles()[cluster.id_of(new)] == "voter"
 
@@ -117,7 +123,8 @@ def test_retirement_and_its_rerun_spare_the_members_that_resemble_the_name(harne
     for name, member_id in (("ETCD-1", twin_id), (victim_id, victim_id)):
         assert retire(cluster, name) == (0, [member_id])
         assert retire(cluster, name) == (0, [])
-    assert (len(cluster.roles()), impostor_id in cluster.roles()) == (3, True)
+    assert len(cluster.roles()) == 3
+    assert impostor_id in cluster.roles()
 
 
 def test_machine_is_not_retired_while_it_is_joining_under_its_full_host_name(harness):

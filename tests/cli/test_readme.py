@@ -87,9 +87,11 @@ def test_output_matches_readme(machine, cluster):
 
         subcommands.append(arguments[0])
         if transcript is refusal:
-            assert (result.code, output.removesuffix("…\n") in result.stderr) == (5, True), result
+            assert result.code == 5, result
+            assert output.removesuffix("…\n") in result.stderr, result
             continue
-        assert (result.code, DEV_SERVER_NOTICE in result.stderr) == (0, DEV_SERVER_NOTICE in output), result
+        assert result.code == 0, result
+        assert (DEV_SERVER_NOTICE in result.stderr) == (DEV_SERVER_NOTICE in output), result
         assert VARIABLE.sub("X", result.stdout) == VARIABLE.sub("X", STDERR_LINE.sub("", output)), result
         progress = STDERR_LINE.findall(VARIABLE.sub("X", output))
         assert [line for line in progress if line not in VARIABLE.sub("X", result.stderr)] == [], result

@@ -44,20 +44,23 @@ def machine(harness, cluster):
 def test_setup_uses_etcdctl_variables(machine, cluster):
     """The entry has every voter, absolute paths and a separate password file, so later commands need no variables."""
     result = machine.run("setup", "prod")
-    assert (result.code, "3/3 voters healthy, failure tolerance 1, etcd" in result.stdout) == (0, True), result
+    assert result.code == 0, result
+    assert "3/3 voters healthy, failure tolerance 1, etcd" in result.stdout, result
     table = tomllib.loads(machine.file.read_text())["clusters"]["prod"]
     assert sorted(table["endpoints"]) == sorted(cluster.access.endpoints)
     assert {table[key] for key in ("ca", "cert", "key")} == {
         str(getattr(cluster.access, key)) for key in ("ca", "cert", "key")
     }
     password = machine.file.with_name("prod.password")
-    assert (table["password_file"], password.read_text()) == (str(password), PASSWORD)
+    assert table["password_file"] == str(password)
+    assert password.read_text() == PASSWORD
     assert password.stat().st_mode & 0o777 == 0o600
     assert f"Stored the password in {password}" in result.stdout, result
     unset_etcdctl = {name: "" for name in machine.env if name.startswith("ETCDCTL_")}
     assert machine.run("status", "prod", **unset_etcdctl).code == 0
     again = machine.run("setup", "prod", **unset_etcdctl)
-    assert (again.code, f"prod is already in {machine.file}" in again.stdout) == (0, True), again
+    assert again.code == 0, again
+    assert f"prod is already in {machine.file}" in again.stdout, again
 
 
 def test_setup_takes_etcdctl_flags_and_forgets_failed_attempts(machine, cluster):
@@ -81,11 +84,15 @@ def test_setup_takes_etcdctl_flags_and_forgets_failed_attempts(machine, cluster)
         (("--key", ""), "cert and key must be set together"),
     ):
         result = machine.run(*good, *mistake)
-        assert (result.code, message in result.stderr, dead in result.stderr) == (2, True, False), result
+        assert result.code == 2, result
+        assert message in result.stderr, result
+        assert dead not in result.stderr, result
     result = machine.run(*good)
-    assert (result.code, "using the options." in result.stdout) == (0, True), result
+    assert result.code == 0, result
+    assert "using the options." in result.stdout, result
     again = machine.run(*good)
-    assert (again.code, "the connection options are ignored" in again.stderr) == (0, True), again
+    assert again.code == 0, again
+    assert "the connection options are ignored" in again.stderr, again
 
 
 def test_failed_setup_restores_clusters_file(machine, cluster):
@@ -98,7 +105,8 @@ def test_failed_setup_restores_clusters_file(machine, cluster):
         ("ETCDCTL_USER", "root", "set ETCDCTL_PASSWORD"),
     ):
         result = machine.run("setup", "prod", **{name: value})
-        assert (result.code in (1, 2), message in result.stderr) == (True, True), result
+        assert result.code in (1, 2), result
+        assert message in result.stderr, result
         assert [path.name for path in machine.file.parent.iterdir()] == ["clusters.toml"]
         assert machine.file.read_text() == "# ours\n"
     assert machine.run("setup", "prod").code == 0
@@ -108,7 +116,8 @@ def test_failed_setup_restores_clusters_file(machine, cluster):
 def test_missing_client_certificate_hint_points_to_etcdctl_variables(machine):
     """The entry has been removed again, so the hint must not refer to it."""
     result = machine.run("setup", "prod", ETCDCTL_CERT="", ETCDCTL_KEY="")
-    assert (result.code, "the server requires a client certificate" in result.stderr) == (1, True), result
+    assert result.code == 1, result
+    assert "the server requires a client certificate" in result.stderr, result
     assert "Next: check the endpoints and certificates in the ETCDCTL_* variables" in result.stderr, result
 
 
@@ -118,7 +127,8 @@ def test_unreachable_existing_entry_suggests_etcdctl_endpoints(machine, cluster)
     result = machine.run("setup", "prod")
     message = f"The endpoints from the ETCDCTL_* variables were ignored, because prod is already in {machine.file}"
     assert f"{dead}: " in result.stderr, result
-    assert (result.code, message in result.stderr) == (1, True), result
+    assert result.code == 1, result
+    assert message in result.stderr, result
     assert f'its entry:\n  endpoints = ["{dead}", "{cluster.access.endpoints[0]}"]\n' in result.stderr, result
 
 
@@ -137,7 +147,8 @@ def test_invalid_clusters_file_is_reported_and_left_unchanged(machine, content, 
     machine.file.parent.mkdir()
     machine.file.write_bytes(content)
     result = machine.run("setup", "prod")
-    assert (result.code, f"{machine.file}: {message}" in result.stderr) == (2, True), result
+    assert result.code == 2, result
+    assert f"{machine.file}: {message}" in result.stderr, result
     assert machine.file.read_bytes() == content
 
 
@@ -146,11 +157,14 @@ def test_setup_does_not_fall_back_to_recorded_urls(machine, cluster):
     assert machine.run("setup", "prod").code == 0
     first, *_, last = cluster.members
     joined = machine.run("join", "prod", last.name, "--peer-url", last.peer_url)
-    assert (joined.code, "already" in joined.stdout) == (0, True), joined
+    assert joined.code == 0, joined
+    assert "already" in joined.stdout, joined
     machine.file.unlink()
     result = machine.run("setup", "prod", ETCDCTL_ENDPOINTS=f"127.0.0.1:{free_port()}")
-    assert (result.code, "Earlier changes reached a cluster named prod at" in result.stderr) == (1, True), result
-    assert (first.client_url in result.stderr, machine.file.exists()) == (True, False), result
+    assert result.code == 1, result
+    assert "Earlier changes reached a cluster named prod at" in result.stderr, result
+    assert first.client_url in result.stderr, result
+    assert not machine.file.exists(), result
     unverified = f'[clusters.prod]\nendpoints = ["https://127.0.0.1:{free_port()}"]\n'
     unverified += "".join(f'{key} = "{getattr(cluster.access, key)}"\n' for key in ("ca", "cert", "key"))
     unverified += f'username = "root"\npassword_file = "{cluster.access.password_file}"\n'
@@ -179,7 +193,8 @@ def test_password_file_of_another_entry_is_not_overwritten(tmp_path, spelling):
     file.write_text(before := f'[clusters.main]\npassword_file = "{spelling.format(tmp_path)}"\n')
     with pytest.raises(CommandError, match="already used by another cluster"):
         ClusterEntry(file, "prod", before, WITH_PASSWORD).write(WITH_PASSWORD)
-    assert (file.read_text(), password.read_text()) == (before, "theirs")
+    assert file.read_text() == before
+    assert password.read_text() == "theirs"
 
 
 @pytest.mark.parametrize(
@@ -251,7 +266,8 @@ def test_refresh_drops_removed_member_and_keeps_dead_one(harness):
             assert sorted(re.findall(r'"(http.*?)"', hint)) == voters, hint
             result = machine.run("setup", "prod", "--refresh")
             endpoints = tomllib.loads(file.read_text())["clusters"]["prod"]["endpoints"]
-            assert (result.code, sorted(endpoints)) == (0, voters), result
+            assert result.code == 0, result
+            assert sorted(endpoints) == voters, result
             assert file.read_text() == template.format(recorded, json.dumps(endpoints))
             assert (f"Recorded its cluster ID, {cluster_id}." in result.stdout) is not is_one_down, result
     finally:

@@ -67,7 +67,8 @@ def test_interrupt_while_connecting_reports_nothing_started(harness):
         eventually(lambda: "Connecting to Temporal" in join.stderr_so_far(), "the connection")
         join.interrupt()
         result = join.wait(FAIL_FAST_TIMEOUT)
-    assert (result.code, result.stderr.splitlines()[-1]) == (130, "Error: interrupted; nothing was started"), result
+    assert result.code == 130, result
+    assert result.stderr.splitlines()[-1] == "Error: interrupted; nothing was started", result
 
 
 def test_lost_start_response_is_reported_as_in_doubt(harness):
@@ -75,7 +76,8 @@ def test_lost_start_response_is_reported_as_in_doubt(harness):
         result = harness.run("join", "prod", *JOIN_ARGS, "--no-wait", env={**harness.env, "TEMPORAL_ADDRESS": address})
     hint = result.stderr.splitlines()[-1]
     note = "Temporal may have received the request; it is safe to run the same command again"
-    assert (result.code, hint.endswith(note)) == (3, True), result
+    assert result.code == 3, result
+    assert hint.endswith(note), result
 
 
 def test_doctor_reports_unknown_namespace_as_separate_check(harness):
@@ -89,11 +91,9 @@ def test_worker_exits_on_unknown_namespace(harness):
     """It never logs that it has started."""
     env = {**harness.env, "MEMBERFLOW_CLUSTERS": str(harness.clusters_file), "TEMPORAL_NAMESPACE": "typo"}
     result = harness.run("worker", env=env)
-    assert (result.code, "has no namespace 'typo'" in result.stderr, "worker started" in result.stderr) == (
-        2,
-        True,
-        False,
-    ), result
+    assert result.code == 2, result
+    assert "has no namespace 'typo'" in result.stderr, result
+    assert "worker started" not in result.stderr, result
 
 
 async def test_request_to_killed_server_maps_to_unavailable(tmp_path):
@@ -103,7 +103,8 @@ async def test_request_to_killed_server_maps_to_unavailable(tmp_path):
     with pytest.raises(RPCError) as caught:
         await client.get_workflow_handle("x").describe()
     error = to_command_error(caught.value)
-    assert (error.code, "is unreachable" in error.message) == (UNAVAILABLE, True)
+    assert error.code == UNAVAILABLE
+    assert "is unreachable" in error.message
 
 
 async def test_following_an_apply_gives_up_after_long_outage(tmp_path, monkeypatch, capsys):
@@ -116,7 +117,8 @@ async def test_following_an_apply_gives_up_after_long_outage(tmp_path, monkeypat
     server.kill()
     with pytest.raises(CommandError) as caught:
         await follow_on_terminal(client, handle)
-    assert (caught.value.code, "is unreachable" in caught.value.message) == (UNAVAILABLE, True)
+    assert caught.value.code == UNAVAILABLE
+    assert "is unreachable" in caught.value.message
     assert capsys.readouterr().err.count("is unreachable") == 1
 
 
@@ -134,7 +136,8 @@ async def test_following_an_apply_gives_up_after_long_outage(tmp_path, monkeypat
 def test_grpc_status_maps_to_exit_code(status, code):
     """The server's message is preserved, and access errors point to the API key."""
     error = to_command_error(RPCError("server message", status, b""))
-    assert (error.code, "server message" in error.message) == (code, True)
+    assert error.code == code
+    assert "server message" in error.message
     assert ("TEMPORAL_API_KEY" in error.hint) is (code == USAGE)
 
 
@@ -156,7 +159,8 @@ def test_invalid_api_key_exits_with_2(harness):
     env = {**harness.env, "TEMPORAL_ADDRESS": f"127.0.0.1:{port}", "MEMBERFLOW_CLUSTERS": str(harness.clusters_file)}
     result, worker = harness.run("status", "prod", "--json", env=env), harness.run("worker", env=env)
     server.stop(None)
-    assert (result.code, worker.code) == (2, 2), (result, worker)
+    assert result.code == 2, (result, worker)
+    assert worker.code == 2, (result, worker)
     assert "TEMPORAL_API_KEY" in error_of(result)
     assert "TEMPORAL_API_KEY" in worker.stderr
 
@@ -176,7 +180,8 @@ sys.argv = ["memberflow", "boom", "--json"]
 cli.run_command()
 """
     result = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, timeout=60, check=False)
-    assert (result.returncode, "Traceback" in result.stderr) == (1, True), result
+    assert result.returncode == 1, result
+    assert "Traceback" in result.stderr, result
     assert json.loads(result.stdout)["error"] == "unexpected KeyError: 'lost'"
 
 
@@ -189,7 +194,8 @@ sys.addaudithook(lambda event, args: event == "import" and args[0] == "typer" an
 runpy.run_module("memberflow", run_name="__main__")
 """
     result = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, timeout=60, check=False)
-    assert (result.returncode, result.stderr) == (130, ""), result
+    assert result.returncode == 130, result
+    assert result.stderr == "", result
 
 
 # ---- Workers ----
@@ -218,18 +224,19 @@ def test_recently_killed_worker_is_reported_promptly(dedicated):
     assert time.monotonic() - started_at < 2 * FAIL_FAST_TIMEOUT
     assert {result.code for result in results.values()} == {3}, [str(result) for result in results.values()]
     levels = {check["check"]: check["level"] for check in results.pop("doctor").json["checks"]}
-    assert (levels["workers"], levels["clusters"]) == ("ok", "fail")
+    assert levels["workers"] == "ok"
+    assert levels["clusters"] == "fail"
     message = {name: error_of(result) for name, result in results.items()}
     assert "no worker responded" in message["status"]
     assert "nothing was started" not in "".join(message.values()).lower()
     assert "the cancellation stays pending" in message["cancel"]
     env_result = dedicated.run("env", dedicated.cluster, new.name, "--json")
-    assert (env_result.code, "no worker responded to the member env query" in error_of(env_result)) == (3, True), (
-        env_result
-    )
+    assert env_result.code == 3, env_result
+    assert "no worker responded to the member env query" in error_of(env_result), env_result
     dedicated.start()
     result = dedicated.run("watch", dedicated.cluster, cancelled, "--json")
-    assert (result.code, result.json["outcome"]) == (1, "cancelled"), result
+    assert result.code == 1, result
+    assert result.json["outcome"] == "cancelled", result
     assert result.json["reason"] == "cancelled by dora"
     assert dedicated.run("cancel", dedicated.cluster, new.name).code == 0
 
@@ -241,12 +248,15 @@ def test_pending_cancellation_invalidates_member_env(dedicated):
     dedicated.kill()
     assert dedicated.run("cancel", dedicated.cluster, new.name).code == 3
     env_result = dedicated.run("env", dedicated.cluster, new.name, "--json")
-    assert (env_result.code, "is being cancelled" in error_of(env_result)) == (1, True), env_result
+    assert env_result.code == 1, env_result
+    assert "is being cancelled" in error_of(env_result), env_result
     attached = dedicated.run(*join, "--timeout", "0s")  # poll once
-    assert (attached.code, attached.json["outcome"]) == (4, "started"), attached
+    assert attached.code == 4, attached
+    assert attached.json["outcome"] == "started", attached
     dedicated.start()
     result = dedicated.run("watch", dedicated.cluster, new.name, "--json")
-    assert (result.code, result.json["outcome"]) == (1, "cancelled"), result
+    assert result.code == 1, result
+    assert result.json["outcome"] == "cancelled", result
     assert len(dedicated.real.member_list()) == 3
 
 
@@ -261,15 +271,17 @@ def test_cluster_task_queue_without_worker(dedicated):
     eventually(lambda: message in join.stderr_so_far(), "the join to report the missing worker", FAIL_FAST_TIMEOUT)
     status, plan, doctor = (command.wait(60) for command in commands)
     for result in (status, plan):
-        assert (result.code, result.json["reason_code"], "NoWorker" in error_of(result)) == (3, "NoWorker", True), (
-            result
-        )
+        assert result.code == 3, result
+        assert result.json["reason_code"] == "NoWorker", result
+        assert "NoWorker" in error_of(result), result
     assert doctor.code == 3, doctor
     check = next(check for check in doctor.json["checks"] if check["check"] == f"cluster {site}")
-    assert (check["ok"], "'far-away'" in check["message"]) == (False, True)
+    assert check["ok"] is False
+    assert "'far-away'" in check["message"]
     dedicated.serve("far-away")
     result = join.wait(60)
-    assert (result.code, result.json["outcome"]) == (0, "added"), result
+    assert result.code == 0, result
+    assert result.json["outcome"] == "added", result
 
 
 def test_cancel_without_any_worker_fails_fast(harness):
@@ -281,7 +293,8 @@ def test_cancel_without_any_worker_fails_fast(harness):
     started_at = time.monotonic()
     result = harness.run("cancel", "prod", "lonely", "--json", env=env)
     assert time.monotonic() - started_at < FAIL_FAST_TIMEOUT
-    assert (result.code, "the cancellation stays pending" in error_of(result)) == (3, True), result
+    assert result.code == 3, result
+    assert "the cancellation stays pending" in error_of(result), result
     harness.terminate(workflow_id)
 
 
@@ -298,15 +311,19 @@ def test_rollback_invalidates_member_env_immediately(harness, tmp_path):
     harness.cancel(workflow_id)
     eventually(lambda: harness.view(workflow_id)["stage"] == "rollback", "the rollback")
     env_result = harness.run("env", cluster.name, join.new.name, "--json")
-    assert (env_result.code, "the member env must not be used" in error_of(env_result)) == (1, True), env_result
+    assert env_result.code == 1, env_result
+    assert "the member env must not be used" in error_of(env_result), env_result
     file = tmp_path / "late.env"
     late = ("--peer-url", join.new.peer_url, "--env-file", str(file), "--until", "added", "--timeout", "2s", "--json")
     attached = harness.run("join", cluster.name, join.new.name, *late)
-    assert (attached.code, attached.json["outcome"], file.exists()) == (4, "started", False), attached
+    assert attached.code == 4, attached
+    assert attached.json["outcome"] == "started", attached
+    assert not file.exists(), attached
     for relay in cluster.relays.values():
         relay.faults.clear()
     result = join.wait()
-    assert (result.code, result.json["outcome"]) == (1, "cancelled"), result
+    assert result.code == 1, result
+    assert result.json["outcome"] == "cancelled", result
 
 
 def test_ok_to_stop_fails_if_open_changes_cannot_be_looked_up(harness, dedicated):
@@ -314,11 +331,16 @@ def test_ok_to_stop_fails_if_open_changes_cannot_be_looked_up(harness, dedicated
     assert dedicated.run(*command).code == 0
     with rejecting_proxy(harness.server.address, ListWorkflowExecutions=denied) as (address, _):
         result = harness.run(*command, env={**dedicated.env, "TEMPORAL_ADDRESS": address})
-    assert (result.code, result.json["ok"], result.json["reason_code"]) == (3, False, "VisibilityUnavailable"), result
+    assert result.code == 3, result
+    assert result.json["ok"] is False, result
+    assert result.json["reason_code"] == "VisibilityUnavailable", result
     dedicated.stop()
     with rejecting_proxy(harness.server.address, DescribeWorkflowExecution=denied) as (dedicated.address, _):
         dedicated.start()
         result, status = dedicated.run(*command), dedicated.run("status", dedicated.cluster, "--json")
         dedicated.stop()
-    assert (result.code, result.json["ok"], result.json["reason_code"]) == (3, False, "LockUnknown"), result
-    assert (status.json["lock"], [w["code"] for w in status.json["warnings"]]) == (None, ["LockUnknown"]), status
+    assert result.code == 3, result
+    assert result.json["ok"] is False, result
+    assert result.json["reason_code"] == "LockUnknown", result
+    assert status.json["lock"] is None, status
+    assert [w["code"] for w in status.json["warnings"]] == ["LockUnknown"], status

@@ -65,39 +65,44 @@ def test_join_lifecycle_and_refused_removals(harness, run_on_terminal, tmp_path)
     )
     code, text = run_on_terminal("join", name, new.name, *url, "--dry-run")
     headline = f"Would add {new.name} to {name}: 4 voters (was 3), failure tolerance 1 (unchanged)."
-    assert (code, text.startswith(headline)) == (0, True), text
+    assert code == 0, text
+    assert text.startswith(headline), text
     file = tmp_path / "join.env"
     code, text = run_on_terminal("join", name, new.name, *url, "--until", "added", "--env-file", str(file))
     added = rf"Added {new.name} to {name} as a learner \([\d.]+s\)\. Next: start etcd"
-    assert (code, bool(re.match(added, text))) == (0, True), text
+    assert code == 0, text
+    assert re.match(added, text), text
     text = run_on_terminal("status", name)[1]
     assert f"running Add {new.name} to {name}: [2/4] Waiting for {new.name} to start" in text
     assert re.search(rf"{new.name} [0-9a-f]+ learner not started", text)
     code, text = run_on_terminal("watch", name, new.name, "--timeout", "1s")
     headline = f"Timed out waiting. The change is still running. Add {new.name} to {name}"
-    assert (code, text.startswith(headline)) == (4, True), text
+    assert code == 4, text
+    assert text.startswith(headline), text
 
     text = run_on_terminal("remove", name, new.name)[1]
     assert text.startswith(f"Error: another change is currently adding {new.name}"), text
     assert "(BeingJoined). No changes were made." in text
     code, text = run_on_terminal("remove", name, voter)
-    assert (code, text.startswith(f"Error: cannot remove {voter}: 2 voters would remain")) == (5, True), text
+    assert code == 5, text
+    assert text.startswith(f"Error: cannot remove {voter}: 2 voters would remain"), text
     command = f"memberflow replace {name} {cluster.id_of(cluster.members[0])} NAME --peer-url URL"
     assert f"No changes were made. Next: replace it instead with {command}" in text
     assert run_on_terminal("remove", name, voter, "--dry-run")[1].startswith(
         f"Would be refused: cannot remove {voter}: 2 voters"
     )
     code, text = run_on_terminal("remove", name, "etcd-33")
-    assert (code, "has no member etcd-33, and there is no record of this command removing it" in text) == (5, True), (
-        text
-    )
+    assert code == 5, text
+    assert "has no member etcd-33, and there is no record of this command removing it" in text, text
     assert run_on_terminal("remove", name, "etcd-33", "--ignore-missing")[0] == 0
 
     new.start(dict(line.split("=", 1) for line in file.read_text().splitlines()))
     code, text = run_on_terminal("watch", name, new.name)
-    assert (code, text.startswith(f"Added {new.name} to {name} as a voter (")) == (0, True), text
+    assert code == 0, text
+    assert text.startswith(f"Added {new.name} to {name} as a voter ("), text
     code, text = run_on_terminal("doctor")
-    assert (code, text.startswith("Temporal and the workers are available. Reachable clusters: ")) == (0, True), text
+    assert code == 0, text
+    assert text.startswith("Temporal and the workers are available. Reachable clusters: "), text
     assert run_on_terminal("watch", name) == (0, f"No changes are running in {name}.")
     assert f"join {new.name} promoted" in run_on_terminal("changes", name)[1]
 
@@ -110,7 +115,8 @@ def test_env_after_cancelled_join(harness, run_on_terminal):
         f"(Rolled back|Stopped) the join of {new.name}: cancelled by ", run_on_terminal("cancel", name, new.name)[1]
     )
     code, text = run_on_terminal("env", name, new.name)
-    assert (code, f"must not be used, because the join of {new.name} did not succeed" in text) == (1, True), text
+    assert code == 1, text
+    assert f"must not be used, because the join of {new.name} did not succeed" in text, text
 
 
 def test_env_after_refused_join(harness, run_on_terminal):
@@ -120,5 +126,6 @@ def test_env_after_refused_join(harness, run_on_terminal):
     assert run_on_terminal("join", name, voter, "--peer-url", cluster.new_member().peer_url)[0] == 5
     code, text = run_on_terminal("env", name, voter)
     message = f"no member env is available, because the join of {voter} was refused: the name {voter} "
-    assert (code, message in text) == (1, True), text
+    assert code == 1, text
+    assert message in text, text
     assert f"Next: check the members: memberflow status {name}" in text

@@ -50,7 +50,8 @@ def test_join_needs_only_a_clusters_file_and_survives_power_loss(harness, machin
     new, file = cluster.new_member(), machine.state / "join.env"
     join = ("join", cluster.name, new.name, "--peer-url", new.peer_url, "--env-file", str(file), "--json")
     added = machine.run(*join, "--until", "added")
-    assert (added.code, added.json["outcome"]) == (0, "added"), added
+    assert added.code == 0, added
+    assert added.json["outcome"] == "added", added
     assert added.stderr.count("Starting a local Temporal dev server and a worker") == 1
     assert "sdk_core" not in added.stderr
     os.kill(machine.supervisor_info()["pid"], signal.SIGKILL)
@@ -59,18 +60,23 @@ def test_join_needs_only_a_clusters_file_and_survives_power_loss(harness, machin
     member_env = file.read_text()
     file.unlink()
     env = machine.run("env", cluster.name, new.name, "--env-file", str(file))
-    assert (env.code, env.stdout, file.read_text()) == (0, "", member_env), env
+    assert env.code == 0, env
+    assert env.stdout == "", env
+    assert file.read_text() == member_env, env
     resuming = f"Resuming the join of {new.name} in {cluster.name}, requested on "
     assert resuming in env.stderr
     assert f"To stop it, run `memberflow cancel {cluster.name} {new.name}`" in env.stderr
     other = machine.run("env", cluster.name, "another", "--env-file", str(file))
-    assert (other.code, file.read_text()) == (2, member_env), other
+    assert other.code == 2, other
+    assert file.read_text() == member_env, other
 
     again = machine.command(*join)
     eventually(lambda: "[2/4] Waiting for" in again.stderr_so_far(), "the command to attach")
     new.start(dict(line.split("=", 1) for line in file.read_text().splitlines()))
     result = again.wait()
-    assert (result.code, result.json["outcome"], result.json["attempts"]["add"]) == (0, "promoted", 1), result
+    assert result.code == 0, result
+    assert result.json["outcome"] == "promoted", result
+    assert result.json["attempts"]["add"] == 1, result
     assert machine.run("down", "--json").json["stopped"] is True
     assert not machine.is_locked()
     assert machine.run("down", "--json").json["stopped"] is False
@@ -164,10 +170,12 @@ def test_up_restarts_killed_processes_until_interrupted(harness, machine):
     findings = {entry["code"] for entry in checked.json["checks"] if entry["level"] != "ok"}
     assert findings == {"ClusterIDMissing"}, checked  # the tests' entries are not written by `setup`
     other = machine.run("up", "--port", str(free_port()))
-    assert (other.code, "(port: none)" in other.stderr) == (2, True), other
+    assert other.code == 2, other
+    assert "(port: none)" in other.stderr, other
     up.interrupt()
     result = up.wait()
-    assert (result.code, "Its data is kept" in result.stderr) == (0, True), result
+    assert result.code == 0, result
+    assert "Its data is kept" in result.stderr, result
     assert not machine.is_locked()
 
 
@@ -178,7 +186,8 @@ def test_down_ends_connected_command_with_hint(harness, machine):
     eventually(lambda: "[2/4] Waiting for" in join.stderr_so_far(), "the learner")
     assert machine.run("down").code == 0
     result = join.wait(10)
-    assert (result.code, "were stopped\nNext: run the command again" in result.stderr) == (3, True), result
+    assert result.code == 3, result
+    assert "were stopped\nNext: run the command again" in result.stderr, result
 
 
 def test_shutdown_with_connected_command_logs_no_traceback(machine):
@@ -231,7 +240,8 @@ def test_database_restored_from_backup(machine, database):
         file.unlink()
     database.write_bytes(backup)
     listed = machine.run("changes", "prod", "--json")
-    assert (listed.code, len(listed.json["changes"])) == (0, 1), listed
+    assert listed.code == 0, listed
+    assert len(listed.json["changes"]) == 1, listed
 
 
 def test_corrupt_database_is_quarantined(machine, database):
@@ -239,11 +249,13 @@ def test_corrupt_database_is_quarantined(machine, database):
     damaged = database.read_bytes()[:100_000]
     database.write_bytes(damaged)
     result = machine.run("changes", "prod")
-    assert (result.code, "database disk image is malformed" in result.stderr) == (3, True), result
+    assert result.code == 3, result
+    assert "database disk image is malformed" in result.stderr, result
     assert f"was corrupt and has been moved to {machine.directory / 'damaged'}" in result.stderr
     assert (machine.directory / "damaged" / "temporal.db").read_bytes() == damaged
     again = machine.run("changes", "prod", "--json")
-    assert (again.code, again.json["changes"]) == (0, []), again
+    assert again.code == 0, again
+    assert again.json["changes"] == [], again
 
 
 @pytest.mark.filterwarnings("ignore:subprocess .* is still running")  # the supervisor exits on its own
@@ -259,7 +271,8 @@ def test_database_of_newer_server_is_left_intact(machine, database):
     refusal = f"which is older than {major}.{minor + 1}, the version that wrote {database}"
     for command in (("changes", "prod"), ("fetch",)):
         result = machine.run(*command)
-        assert (result.code, refusal in result.stderr) == (2, True), result
+        assert result.code == 2, result
+        assert refusal in result.stderr, result
 
     # The supervisor checks again, because the executable can be replaced after a command has selected it.
     options = {"clusters_file": machine.env["MEMBERFLOW_CLUSTERS"], "port": None, "ui_port": None, "idle": 60}
@@ -275,9 +288,11 @@ def test_locked_database_is_left_intact(machine, database):
         backup.execute("PRAGMA locking_mode = EXCLUSIVE")
         backup.execute("BEGIN EXCLUSIVE")
         result = machine.run("changes", "prod")
-    assert (result.code, "database is locked" in result.stderr) == (3, True), result
+    assert result.code == 3, result
+    assert "database is locked" in result.stderr, result
     again = machine.run("changes", "prod", "--json")
-    assert (again.code, len(again.json["changes"])) == (0, 1), again
+    assert again.code == 0, again
+    assert len(again.json["changes"]) == 1, again
 
 
 def test_full_disk_is_reported(machine):
@@ -293,7 +308,8 @@ def test_full_disk_is_reported(machine):
                 while file.write(bytes(4096)):
                     pass
             result = machine.run("changes", "prod")
-            assert (result.code, "No space left on device" in result.stderr) == (2, True), result
+            assert result.code == 2, result
+            assert "No space left on device" in result.stderr, result
             filler.unlink()
             assert machine.run("changes", "prod").code == 0
         assert machine.run("down").code == 0
@@ -314,7 +330,8 @@ def test_state_directory_locked_by_another_machine(machine):
         lock.flush()
         command = [sys.executable, "-m", "memberflow", "changes", "prod"]
         result = subprocess.run(command, env=machine.env, capture_output=True, text=True, timeout=20, check=False)
-    assert (result.returncode, "in use by memberflow on another-machine" in result.stderr) == (3, True), result
+    assert result.returncode == 3, result
+    assert "in use by memberflow on another-machine" in result.stderr, result
 
 
 def test_unreachable_configured_temporal_does_not_start_dev_server(machine, tmp_path):
@@ -322,9 +339,11 @@ def test_unreachable_configured_temporal_does_not_start_dev_server(machine, tmp_
     profile.write_text(f'[profile.default]\naddress = "127.0.0.1:{free_port()}"\n')
     for env in ({"TEMPORAL_ADDRESS": f"127.0.0.1:{free_port()}"}, {"TEMPORAL_CONFIG_FILE": str(profile)}):
         unreachable = machine.run("status", "prod", **env)
-        assert (unreachable.code, "is unreachable" in unreachable.stderr) == (3, True), unreachable
+        assert unreachable.code == 3, unreachable
+        assert "is unreachable" in unreachable.stderr, unreachable
     missing = machine.run("status", "prod", TEMPORAL_PROFILE="prod")
-    assert (missing.code, "'prod' not found" in missing.stderr) == (2, True), missing
+    assert missing.code == 2, missing
+    assert "'prod' not found" in missing.stderr, missing
     assert not machine.directory.exists()
 
 
@@ -335,7 +354,8 @@ def test_no_temporal_and_no_clusters_file(machine):
     assert f"clusters file {machine.state / 'clusters.toml'} does not exist" in missing.stderr
     assert "or set TEMPORAL_ADDRESS" in missing.stderr
     up = machine.run("up", "--detach", MEMBERFLOW_CLUSTERS=str(machine.state / "clusters.toml"))
-    assert (up.code, "Next: create it:\n  memberflow setup CLUSTER" in up.stderr) == (2, True), up
+    assert up.code == 2, up
+    assert "Next: create it:\n  memberflow setup CLUSTER" in up.stderr, up
 
 
 @pytest.mark.parametrize(
@@ -353,7 +373,8 @@ def test_startup_failure_exits_with_2_and_leaves_no_processes(machine, server, a
     machine.write_clusters_file("endpoint = []")
     args = [arg.replace("TAKEN", str(server.port)) for arg in args]
     result = machine.run(*args, "--json", **env)
-    assert (result.code, result.json["code"]) == (2, 2), result
+    assert result.code == 2, result
+    assert result.json["code"] == 2, result
     assert message.replace("TAKEN", str(server.port)) in result.stderr
     eventually(lambda: not machine.is_locked(), "all processes to exit")
     shutil.rmtree(f"/tmp/{'long' * 30}", ignore_errors=True)

@@ -30,12 +30,14 @@ def test_watch_cluster_waits_until_no_change_is_running(harness, waiting_join):
     """
     cluster, workflow_id = waiting_join.cluster.name, waiting_join.cluster.workflow_id(waiting_join.new)
     early = harness.run("watch", cluster, "--timeout", "1s", "--json")
-    assert (early.code, early.json) == (4, {"cluster": cluster, "running": [workflow_id]}), early
+    assert early.code == 4, early
+    assert early.json == {"cluster": cluster, "running": [workflow_id]}, early
     watching = harness.command("watch", cluster)
     eventually(lambda: "[2/4] Waiting for" in watching.stderr_so_far(), "the change to be shown")
     waiting_join.start_member()
     result = watching.wait()
-    assert (result.code, result.stdout) == (0, f"No changes are running in {cluster}.\n"), result
+    assert result.code == 0, result
+    assert result.stdout == f"No changes are running in {cluster}.\n", result
     assert f"Added {waiting_join.new.name} to {cluster} as a voter" in result.stderr
 
 
@@ -44,10 +46,8 @@ def test_unknown_cluster_is_an_error_rather_than_idle(harness):
     cluster = harness.cluster()
     for command in ("watch", "changes", "status"):
         result = harness.run(command, "prdo")
-        assert (
-            result.code,
-            f"no cluster 'prdo' in {harness.clusters_file} (configured clusters: " in result.stderr,
-        ) == (2, True), result
+        assert result.code == 2, result
+        assert f"no cluster 'prdo' in {harness.clusters_file} (configured clusters: " in result.stderr, result
         assert cluster.name in result.stderr, result
 
 
@@ -60,7 +60,8 @@ def test_watch_fails_if_joined_member_is_no_longer_a_voter(harness):
     assert harness.run("watch", cluster.name, new.name).code == 0
     assert harness.run("remove", cluster.name, new.name).code == 0
     past = harness.run("watch", cluster.name, new.name, "--operation", "join")
-    assert (past.code, "is no longer a voter" in past.stderr) == (1, True), past
+    assert past.code == 1, past
+    assert "is no longer a voter" in past.stderr, past
 
 
 def test_watch_survives_sighup_under_nohup(harness, waiting_join, tmp_path):
@@ -80,9 +81,8 @@ def test_timeout_before_env_file_is_written_suggests_same_command(harness, waiti
     new, file = cluster.new_member(), tmp_path / "join.env"
     args = ("join", cluster.name, new.name, "--peer-url", new.peer_url, "--env-file", str(file), "--timeout", "1s")
     result = harness.run(*args, "--json")
-    assert (result.code, result.json["hint"]) == (4, f"follow its progress: `memberflow {' '.join(args)} --json`"), (
-        result
-    )
+    assert result.code == 4, result
+    assert result.json["hint"] == f"follow its progress: `memberflow {' '.join(args)} --json`", result
 
 
 async def test_visibility_error_is_not_reported_as_idle(monkeypatch):
@@ -113,7 +113,8 @@ def test_changes_filters_by_operation_outcome_and_age(harness, waiting_join):
     assert name not in listed("--outcome", "promoted", "--outcome", "failed")
     assert listed("--since", "1ms") == []
     unknown = harness.run("changes", cluster, "--outcome", "lost")
-    assert (unknown.code, "promoted" in unknown.stderr) == (2, True), unknown
+    assert unknown.code == 2, unknown
+    assert "promoted" in unknown.stderr, unknown
 
 
 def test_dry_run_starts_nothing(harness, tmp_path):

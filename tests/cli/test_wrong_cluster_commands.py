@@ -54,7 +54,8 @@ class Site:
         """Assert that the command exits with this code, and gives both explanations and the line for a restore."""
         result = self.run(*command)
         output = " ".join((result.stdout + result.stderr).split())
-        assert (result.code, "Next:" in output) == (code, True), result
+        assert result.code == code, result
+        assert "Next:" in output, result
         for text in ("outdated endpoint", "restored", str(self.file), f'cluster_id = "{self.other_id}"'):
             assert text in output, result
         assert "WrongCluster" in self.run(*command, "--json").stdout, command
@@ -71,7 +72,9 @@ def site(harness):
 def test_entry_from_setup_protects_a_cluster_without_past_changes(site):
     site.file.unlink()
     result = site.run("setup", "prod", "--endpoints", site.address)
-    assert (result.code, site.entry().get("cluster_id"), site.own_id in result.stdout) == (0, site.own_id, True), result
+    assert result.code == 0, result
+    assert site.entry().get("cluster_id") == site.own_id, result
+    assert site.own_id in result.stdout, result
     assert "another clusters file" not in result.stderr, result
     entry = re.sub(r"endpoints = .*", f'endpoints = ["{site.address}"]', site.file.read_text())
     site.file.write_text(entry := f'[clusters.gone]\nendpoints = ["http://127.0.0.1:9"]\n{entry}')
@@ -82,7 +85,8 @@ def test_entry_from_setup_protects_a_cluster_without_past_changes(site):
         site.assert_wrong_cluster(5, *command)
     rows = [re.split(" {2,}", row)[:2] for row in site.run("status").stdout.splitlines()[1:3]]
     assert rows == [["prod", "wrong cluster"], ["gone", "unknown"]]
-    assert (site.file.read_text(), len(site.other.roles())) == (entry, 3)
+    assert site.file.read_text() == entry
+    assert len(site.other.roles()) == 3
 
 
 def test_past_changes_protect_an_entry_without_cluster_id(site):
@@ -95,15 +99,18 @@ def test_past_changes_protect_an_entry_without_cluster_id(site):
         site.assert_wrong_cluster(1, *command)
     site.assert_wrong_cluster(0, "status", "prod")
     endpoints = site.run("status", "prod", "-o", "endpoints")
-    assert (endpoints.code, endpoints.stdout) == (1, ""), endpoints
+    assert endpoints.code == 1, endpoints
+    assert endpoints.stdout == "", endpoints
     [listed] = site.run("status", "--json").json["clusters"]
-    assert (listed["health"], listed["problem"]["code"]) == (None, "WrongCluster")
+    assert listed["health"] is None
+    assert listed["problem"]["code"] == "WrongCluster"
     assert site.entry() == {"endpoints": [site.address]}
 
     # A new entry for a rebuilt cluster is kept, so that the line in the hint can be added to it.
     site.file.unlink()
     result = site.run("setup", "prod", "--endpoints", site.address)
-    assert (result.code, site.entry()) == (1, {"endpoints": [site.address]}), result
+    assert result.code == 1, result
+    assert site.entry() == {"endpoints": [site.address]}, result
     site.file.write_text(site.file.read_text() + result.stderr.splitlines()[-1])
     assert site.run("setup", "prod", "--refresh").code == 0
     # The past changes no longer count, even when the rebuilt cluster is down.
@@ -137,7 +144,8 @@ def test_setup_prints_the_line_for_a_worker_that_reads_another_file(harness, tmp
     line = f"cluster_id = {json.dumps(harness.run('status', cluster.name, '--json').json['status']['cluster_id'])}"
     for options in (("--endpoints", cluster.endpoints()[0]), ("--refresh",)):
         result = harness.run("setup", cluster.name, *options, env=env)
-        assert (result.code, result.stderr.splitlines()[-1:]) == (0, [f"  {line}"]), result
+        assert result.code == 0, result
+        assert result.stderr.splitlines()[-1:] == [f"  {line}"], result
 
 
 def test_setup_records_no_id_while_past_changes_cannot_be_listed(harness):
@@ -147,7 +155,8 @@ def test_setup_records_no_id_while_past_changes_cannot_be_listed(harness):
     with rejecting_proxy(harness.server.address, ListWorkflowExecutions=grpc.StatusCode.UNAVAILABLE) as (address, _):
         env = {**harness.env, "TEMPORAL_ADDRESS": address, "MEMBERFLOW_CLUSTERS": str(harness.clusters_file)}
         result = harness.run("setup", cluster.name, "--refresh", env=env)
-    assert (result.code, harness.clusters_file.read_text()) == (3, before), result
+    assert result.code == 3, result
+    assert harness.clusters_file.read_text() == before, result
 
 
 def doctor_warnings(machine: Machine, code: Code) -> list[dict]:

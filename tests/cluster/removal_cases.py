@@ -42,7 +42,9 @@ def run_removal_case(harness: Harness, case: RemovalCase) -> None:
     case.prepare(cluster, target)
     with WriteLoad(cluster) as puts:
         result = cluster.remove(target.name).wait()
-    assert (result.code, result.json["outcome"], result.json["member_id"]) == (0, "removed", target_id), result
+    assert result.code == 0, result
+    assert result.json["outcome"] == "removed", result
+    assert result.json["member_id"] == target_id, result
     after = cluster.roles()
     assert after == {i: role for i, role in before.items() if i != target_id}
     assert not cluster.unused_faults()
@@ -56,5 +58,7 @@ def run_removal_case(harness: Harness, case: RemovalCase) -> None:
     if was_alive:
         assert_exits_cleanly(target)
     rerun = cluster.remove(target.name).wait()
-    assert (rerun.code, rerun.json["outcome"]) == (0, "already-removed"), rerun
-    assert (after, codes) == (cluster.roles(), [request.code for request in cluster.sent("MemberRemove")])
+    assert rerun.code == 0, rerun
+    assert rerun.json["outcome"] == "already-removed", rerun
+    assert after == cluster.roles()
+    assert codes == [request.code for request in cluster.sent("MemberRemove")]

@@ -42,7 +42,9 @@ class ReplacementUnderLoad:
         Assert that only the old member was replaced, it exited cleanly, writes continued, and a re-run is a no-op.
         """
         cluster, result = self._cluster, self.end
-        assert (result.code, result.json["outcome"], result.json.get("verified")) == (0, "replaced", True), result
+        assert result.code == 0, result
+        assert result.json["outcome"] == "replaced", result
+        assert result.json.get("verified") is True, result
         after, new_id = cluster.roles(), result.json["member_id"]
         assert new_id not in self._before
         assert after == {i: "voter" for i in self._before if i != self.old_id} | {new_id: "voter"}
@@ -51,5 +53,7 @@ class ReplacementUnderLoad:
             assert_exits_cleanly(self._old)
         counts = cluster.counts()
         rerun = cluster.replace(self._old_ref, self._new).wait()
-        assert (rerun.code, rerun.json["outcome"]) == (0, "replaced"), rerun
-        assert (after, counts) == (cluster.roles(), cluster.counts())
+        assert rerun.code == 0, rerun
+        assert rerun.json["outcome"] == "replaced", rerun
+        assert after == cluster.roles()
+        assert counts == cluster.counts()

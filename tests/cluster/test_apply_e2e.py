@@ -37,11 +37,13 @@ def test_apply_grows_cluster_from_one_to_three_to_five(harness, tmp_path):
         to_three = Apply(cluster, tmp_path, members[:2])
         to_three.start_members()
         result = to_three.command.wait()
-        assert (result.code, added_names(result.json)) == (0, [m.name for m in members[:2]]), result
+        assert result.code == 0, result
+        assert added_names(result.json) == [m.name for m in members[:2]], result
         to_five = Apply(cluster, tmp_path, members)
         to_five.start_members()
         result = to_five.command.wait()
-    assert (result.code, added_names(result.json)) == (0, [m.name for m in members[2:]]), result
+    assert result.code == 0, result
+    assert added_names(result.json) == [m.name for m in members[2:]], result
     assert list(cluster.roles().values()) == ["voter"] * 5
     assert cluster.counts()[1:] == (4, 0)
     writes.check()
@@ -68,7 +70,8 @@ def test_apply_replaces_all_members_under_load(harness, tmp_path):
         apply = Apply(cluster, tmp_path, new, "--prune")
         apply.start_members()
         result = apply.command.wait()
-    assert (result.code, result.json["outcome"]) == (0, "applied"), result
+    assert result.code == 0, result
+    assert result.json["outcome"] == "applied", result
     assert result.json["changes"] == [step["what"] for step in planned.json["steps"]]
     assert {row.name for row in cluster.member_list(through=new[0])} == {m.name for m in new}
     assert [request.code for request in cluster.sent("MoveLeader")] == ["OK"]
@@ -78,7 +81,8 @@ def test_apply_replaces_all_members_under_load(harness, tmp_path):
     cluster.members[:] = new
     harness.write_clusters_file()
     rerun = harness.run(*apply.words, "--prune")
-    assert (rerun.code, f"{cluster.name} already has the desired members" in rerun.stdout) == (0, True), rerun
+    assert rerun.code == 0, rerun
+    assert f"{cluster.name} already has the desired members" in rerun.stdout, rerun
 
 
 @pytest.mark.parametrize("registered_urls", ["http://LOCALHOST:{port}", "{peer_url},http://another.invalid:{port}"])
@@ -96,7 +100,9 @@ def test_apply_matches_equivalent_peer_urls(harness, tmp_path, registered_urls):
     file.write_text("".join(f"{m.name} {m.peer_url}\n" for m in cluster.members))
     harness.write_clusters_file()
     result = harness.run("apply", cluster.name, "--from", str(file), "--prune", "--json")
-    assert (result.code, result.json["outcome"], cluster.changes()) == (0, "no-changes", []), result
+    assert result.code == 0, result
+    assert result.json["outcome"] == "no-changes", result
+    assert cluster.changes() == [], result
     assert cluster.roles() == before
 
 
@@ -115,11 +121,13 @@ def test_interrupted_apply_is_resumed_by_rerun(harness, tmp_path):
     assert harness.status(cluster.workflow_id(members[0])) == "WORKFLOW_EXECUTION_STATUS_RUNNING"
     first.unlink()
     conflicting = harness.run("apply", cluster.name, "--from", str(apply.file), "--prune", "--json")
-    assert (conflicting.code, "prune: off (yours: on)" in conflicting.json["error"]) == (2, True), conflicting
+    assert conflicting.code == 2, conflicting
+    assert "prune: off (yours: on)" in conflicting.json["error"], conflicting
     apply.start()
     apply.start_members()
     result = apply.command.wait()
-    assert (result.code, added_names(result.json)) == (0, [m.name for m in members]), result
+    assert result.code == 0, result
+    assert added_names(result.json) == [m.name for m in members], result
     assert list(cluster.roles().values()) == ["voter"] * 5
     assert len([request for request in cluster.sent("MemberAdd") if request.code == "OK"]) == 2
 
@@ -130,13 +138,17 @@ def test_watch_and_cancel_without_name_target_the_apply(harness, tmp_path):
     new = cluster.new_member()
     apply = Apply(cluster, tmp_path, [new, cluster.new_member()], "--timeout", "5s", "--requested-by", "dora")
     result = apply.command.wait()
-    assert (result.code, result.json["outcome"]) == (4, "started"), result
+    assert result.code == 4, result
+    assert result.json["outcome"] == "started", result
     status = harness.run("status", cluster.name)
     assert "0 completed" in status.stdout, status
     watched = harness.run("watch", cluster.name, "--timeout", "1s")
-    assert (watched.code, f"Add {new.name}" in watched.stderr) == (4, True), watched
+    assert watched.code == 4, watched
+    assert f"Add {new.name}" in watched.stderr, watched
     cancelled = harness.run("cancel", cluster.name, "--json")
-    assert (cancelled.code, cancelled.json["outcome"], cancelled.json["changes"]) == (0, "cancelled", []), cancelled
+    assert cancelled.code == 0, cancelled
+    assert cancelled.json["outcome"] == "cancelled", cancelled
+    assert cancelled.json["changes"] == [], cancelled
     adds, _, removals = cluster.counts()
     assert adds == removals
     assert list(cluster.roles().values()) == ["voter"] * 3
@@ -160,14 +172,18 @@ def test_member_option_returns_when_that_member_is_added(harness, tmp_path):
     applies = [Apply(cluster, tmp_path, members, "--member", member.name) for member in members]
     for apply, member in zip(applies, members, strict=True):
         result = apply.command.wait()
-        assert (result.code, result.json["outcome"], result.json["member"]) == (0, "added", member.name), result
+        assert result.code == 0, result
+        assert result.json["outcome"] == "added", result
+        assert result.json["member"] == member.name, result
         apply.start_member(member)
     assert harness.run("watch", cluster.name).code == 0
     rerun = harness.run(*applies[0].words, "--member", members[0].name, "--json")
     # The outcome is "already-voter" if the command sees the comparison before the apply has finished.
-    assert (rerun.code, rerun.json["outcome"] in ("no-changes", "already-voter")) == (0, True), rerun
+    assert rerun.code == 0, rerun
+    assert rerun.json["outcome"] in ("no-changes", "already-voter"), rerun
     unlisted = harness.run(*applies[0].words, "--member", "nobody")
-    assert (unlisted.code, "nobody is not among the desired members" in unlisted.stderr) == (2, True), unlisted
+    assert unlisted.code == 2, unlisted
+    assert "nobody is not among the desired members" in unlisted.stderr, unlisted
 
 
 @pytest.mark.parametrize("new_members", [0, 1], ids=["alone", "with a new member"])
@@ -181,7 +197,8 @@ def test_member_option_waits_while_removal_is_queued(harness, tmp_path, new_memb
     ahead.member_env()
     assert cluster.remove(old.name, "--no-wait").wait().code == 0
     result = Apply(cluster, tmp_path, desired, "--member", old.name, "--timeout", "0s").command.wait()
-    assert (result.code, result.json["outcome"]) == (4, "started"), result
+    assert result.code == 4, result
+    assert result.json["outcome"] == "started", result
 
 
 def test_apply_refuses_invalid_member_list(harness, tmp_path):
@@ -191,15 +208,20 @@ def test_apply_refuses_invalid_member_list(harness, tmp_path):
     file.write_text("etcd-1=http://127.0.0.1:1\n")
     args = ("apply", cluster.name, "--from", str(file), "--json")
     result = harness.run(*args, "--env-dir", str(env_dir))
-    assert (result.code, result.json["outcome"], env_dir.is_dir()) == (5, "refused", True), result
+    assert result.code == 5, result
+    assert result.json["outcome"] == "refused", result
+    assert env_dir.is_dir(), result
     assert "the name etcd-1 is already used by etcd-1" in result.json["reason"]
     planned = harness.run(*args, "--dry-run")
     assert planned.code == 5, planned
-    assert (planned.json["verdict"], planned.json["steps"]) == ("refuse", [])
+    assert planned.json["verdict"] == "refuse"
+    assert planned.json["steps"] == []
     too_few = harness.run("apply", cluster.name, "--from", str(file), "--prune", "--json")
-    assert (too_few.code, "min_voters is 3" in too_few.json["reason"]) == (5, True), too_few
+    assert too_few.code == 5, too_few
+    assert "min_voters is 3" in too_few.json["reason"], too_few
     unwritable = harness.run(*args, "--env-dir", "/proc")
-    assert (unwritable.code, "/proc/" in unwritable.json["error"]) == (2, True), unwritable
+    assert unwritable.code == 2, unwritable
+    assert "/proc/" in unwritable.json["error"], unwritable
     assert cluster.changes() == []
 
 
@@ -211,7 +233,8 @@ def test_apply_stops_at_failed_change_and_rerun_resumes(harness, tmp_path):
     apply = Apply(cluster, tmp_path, members)
     apply.start_member(members[0])
     result = apply.command.wait()
-    assert (result.code, added_names(result.json)) == (1, [members[0].name]), result
+    assert result.code == 1, result
+    assert added_names(result.json) == [members[0].name], result
     assert f"Add {members[1].name}" in result.json["reason"]
     assert list(cluster.roles().values()) == ["voter"] * 4
     cluster.policy = LOOSE
@@ -220,7 +243,8 @@ def test_apply_stops_at_failed_change_and_rerun_resumes(harness, tmp_path):
     rerun = Apply(cluster, rerun_dir, members)
     rerun.start_member(members[1])
     result = rerun.command.wait()
-    assert (result.code, added_names(result.json)) == (0, [members[1].name]), result
+    assert result.code == 0, result
+    assert added_names(result.json) == [members[1].name], result
 
 
 def test_apply_from_stdin_suggests_a_command_that_resumes_it_after_a_timeout(harness):
@@ -285,7 +309,8 @@ def test_changes_lists_audit_trail(harness):
     cluster = harness.cluster()
     join = cluster.join(cluster.new_member(), "--requested-by", "alice")
     empty = harness.run("changes", cluster.name, "--since", "1ms")
-    assert (empty.code, f"No matching changes found for {cluster.name}" in empty.stdout) == (0, True), empty
+    assert empty.code == 0, empty
+    assert f"No matching changes found for {cluster.name}" in empty.stdout, empty
     join.start_member()
     assert join.wait().code == 0
     missing = cluster.remove("gone", "--ignore-missing", "--requested-by", "bob").wait()
@@ -306,7 +331,8 @@ def test_changes_lists_audit_trail(harness):
     assert "@" in entries[0]["requested_by"]
     assert "min_voters is 5" in entries[1]["reason"]
     for row, result in ((entries[3], join.wait()), (entries[2], missing)):
-        assert (row["workflow_id"], row["run_id"]) == (result.json["workflow_id"], result.json["run_id"])
+        assert row["workflow_id"] == result.json["workflow_id"]
+        assert row["run_id"] == result.json["run_id"]
         assert abs(row["seconds"] - result.json["seconds"]["total"]) < 1
     assert entries[0]["seconds"] is None  # a running change's duration would require Temporal's clock
     assert [row["member"] for row in list_changes(harness, cluster, "--limit", "2")] == [running.new.name, "etcd-1"]
@@ -326,7 +352,8 @@ def test_changes_shows_requester_for_other_clients(harness):
     args = ("--workflow-id", workflow_id, "--type", "RemoveMember", "--task-queue", TASK_QUEUE)
     harness.temporal("workflow", "execute", *args, "--input", json.dumps(request))
     row = eventually(lambda: list_changes(harness, cluster, "--limit", "1"), "the change to be visible")[0]
-    assert (row["workflow_id"], row["requested_by"]) == (workflow_id, "carol")
+    assert row["workflow_id"] == workflow_id
+    assert row["requested_by"] == "carol"
 
 
 def last_four_changes(harness: Harness, cluster: Cluster) -> list[dict[str, Any]]:

@@ -19,7 +19,8 @@ from support.harness.relay import Fault
 def assert_replaced(replacement) -> None:
     replacement.start_member()
     result = replacement.wait()
-    assert (result.code, result.json["outcome"]) == (0, "replaced"), result
+    assert result.code == 0, result
+    assert result.json["outcome"] == "replaced", result
 
 
 def applied(cluster) -> list[str]:
@@ -33,7 +34,8 @@ def test_replacement_of_dead_voter_waits_for_defragmentation(harness):
     new = cluster.new_member()
     with defragmenting(cluster, busy):
         status = status_json(harness, cluster)
-        assert (states_in(status)[busy.name], status["failure_tolerance"]) == ("defragmenting", 0)
+        assert states_in(status)[busy.name] == "defragmenting"
+        assert status["failure_tolerance"] == 0
         assert "replace" not in warning(status, Code.MEMBER_STALLED)["hint"]
         plan = cluster.replace(busy.name, new, "--dry-run").wait()
         assert [c["reason"].split(",")[0] for c in plan.json["checks"] if c["name"] == "order"] == ["add-first"], plan
@@ -41,7 +43,8 @@ def test_replacement_of_dead_voter_waits_for_defragmentation(harness):
         dead.kill()
         replacement, workflow_id = cluster.replace(dead.name, new), cluster.workflow_id(new, "replace")
         eventually(lambda: Code.MEMBER_STALLED in harness.wait_codes(workflow_id) or cluster.changes(), "the wait", 60)
-        assert (cluster.changes(), cluster.accepts_writes()) == ([], True)
+        assert cluster.changes() == []
+        assert cluster.accepts_writes() is True
         assert f"{busy.name} applies no entries (its database is blocked by a defragmentation)" in harness.waiting_for(
             workflow_id
         )

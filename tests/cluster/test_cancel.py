@@ -20,9 +20,11 @@ def test_cancel_rolls_back_join(harness, block_join, client):
         harness.cancel(workflow_id)
     else:
         result = harness.run("cancel", cluster.name, new.name, "--json")
-        assert (result.code, result.json["outcome"]) == (0, "cancelled"), result
+        assert result.code == 0, result
+        assert result.json["outcome"] == "cancelled", result
     result = blocked.join.wait()
-    assert (result.code, result.json["outcome"]) == (1, "cancelled"), result
+    assert result.code == 1, result
+    assert result.json["outcome"] == "cancelled", result
     assert harness.status(workflow_id) == "WORKFLOW_EXECUTION_STATUS_CANCELED"
     assert cluster.counts() == blocked.rolled_back
     if new.process:
@@ -41,5 +43,7 @@ def test_cancel_during_member_add_removes_the_learner(harness):
     join = cluster.join(new)
     assert eventually(lambda: cancel_commands, "the MemberAdd request")[0].wait().code == 0
     result = join.wait()
-    assert (result.code, result.json["outcome"]) == (1, "cancelled"), result
-    assert (before, cluster.counts()) == (cluster.roles(), (1, 0, 1))
+    assert result.code == 1, result
+    assert result.json["outcome"] == "cancelled", result
+    assert before == cluster.roles()
+    assert cluster.counts() == (1, 0, 1)

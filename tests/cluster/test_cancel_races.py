@@ -14,6 +14,7 @@ def test_cancel_during_promote_response_reports_promoted(harness):
     cluster.inject(Fault("MemberPromote", "pass", on_response=once(lambda: harness.cancel(workflow_id))))
     join.start_member()
     result = join.wait()
-    assert (result.code, result.json["outcome"]) == (0, "promoted"), result
+    assert result.code == 0, result
+    assert result.json["outcome"] == "promoted", result
     assert harness.status(workflow_id) == "WORKFLOW_EXECUTION_STATUS_COMPLETED"
     assert cluster.roles()[result.json["member_id"]] == "voter"

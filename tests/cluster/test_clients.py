@@ -44,7 +44,9 @@ def test_apply_that_keeps_no_healthy_host_is_refused(harness, tmp_path):
     assert plan(moved, "--clients-updated") == (0, [])
     assert plan([cluster.new_member(), *moved[1:]]) == (0, ["ClientPortsChange"])
     result = Apply(cluster, tmp_path, moved, "--prune").command.wait()
-    assert (result.code, result.json["failure"], cluster.changes()) == (5, "ClientsNotUpdated", []), result
+    assert result.code == 5, result
+    assert result.json["failure"] == "ClientsNotUpdated", result
+    assert cluster.changes() == [], result
     dead = dead_follower(cluster)
     eventually(lambda: plan([dead, *moved[1:]])[0] == 5, "the refusal of a plan that keeps only the dead voter")
     assert plan([*(member for member in old if member is not dead), moved[0]]) == (0, [])
@@ -59,13 +61,16 @@ def test_only_voter_moves_once_clients_are_updated(harness, tmp_path):
     assert dry_run(harness, *replace) == (5, ["ClientsNotUpdated"])
     assert dry_run(harness, *replace, "--clients-updated") == (0, [])
     refused = cluster.replace(old.name, new, "--force").wait()
-    assert (refused.code, refused.json["failure"], cluster.changes()) == (5, "ClientsNotUpdated", []), refused
+    assert refused.code == 5, refused
+    assert refused.json["failure"] == "ClientsNotUpdated", refused
+    assert cluster.changes() == [], refused
     with watching(cluster, old):
         apply = Apply(cluster, tmp_path, [new], "--prune", "--clients-updated")
         eventually(lambda: "serves 1 watcher" in apply.command.stderr_so_far(), "the warning", timeout=20)
     apply.start_members()
     result = apply.command.wait()
-    assert (result.code, result.json["warning_codes"]) == (0, ["WatchersOnOldMember"]), result
+    assert result.code == 0, result
+    assert result.json["warning_codes"] == ["WatchersOnOldMember"], result
     assert result.stderr.count("serves 1 watcher") == 1, result
     assert [member.name for member in cluster.member_list(through=new)] == [new.name]
 

@@ -38,12 +38,15 @@ def test_join_tolerates_clock_skew_and_doctor_reports_it(harness, skewed_worker)
 
     cluster.inject(Fault("MemberAdd", "lose"))
     added = run("join", cluster.name, new.name, "--peer-url", new.peer_url, "--until", "added")
-    assert (added.code, added.json["outcome"], "no worker" in added.stderr) == (0, "added", False), added
+    assert added.code == 0, added
+    assert added.json["outcome"] == "added", added
+    assert "no worker" not in added.stderr, added
     checks = str(run("doctor").json["checks"])
     assert "the clock on this machine is 75s ahead of the Temporal server" in checks
     assert re.search(r"the clock on a worker is 120\ds ahead of the Temporal server", checks)
     cancelled = run("cancel", cluster.name, new.name)
-    assert (cancelled.code, len(cluster.member_list())) == (0, 3), cancelled
+    assert cancelled.code == 0, cancelled
+    assert len(cluster.member_list()) == 3, cancelled
 
 
 def test_sole_voter_gets_a_member_whose_process_appears_to_start_in_the_future(harness, tmp_path):

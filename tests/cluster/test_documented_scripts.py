@@ -91,7 +91,8 @@ def test_status_check_only_warns_about_an_unknown_uptime(harness):
     cluster = harness.cluster()
     cluster.inject(Fault("GET /metrics", "refuse", times=None))
     result = harness.run("status", cluster.name, "--check", "--assume-connected", "--json")
-    assert (result.code, Code.UPTIME_UNKNOWN in [w["code"] for w in result.json["warnings"]]) == (0, True), result
+    assert result.code == 0, result
+    assert Code.UPTIME_UNKNOWN in [w["code"] for w in result.json["warnings"]], result
 
 
 def test_status_check_writes_no_key_and_fails_on_an_alarm_or_without_quorum(harness):
@@ -109,7 +110,8 @@ def test_status_check_writes_no_key_and_fails_on_an_alarm_or_without_quorum(harn
         return cluster.client(first).maintenancestub.Status(rpc_pb2.StatusRequest(), 5).header.revision
 
     before = revision()
-    assert (check("--timeout", "30s"), revision()) == ((0, None), before)
+    assert check("--timeout", "30s") == (0, None)
+    assert revision() == before
     cluster.set_alarm(cluster.id_of(first), "NOSPACE")
     assert check() == (5, Code.ALARM_ACTIVE)
     second.kill()
@@ -133,13 +135,16 @@ def test_python_example_reports_a_join_a_refusal_and_a_termination(harness, tmp_
         return process.communicate(timeout=60)[0].strip(), process.returncode
 
     output, code = finish(start("etcd-77", cluster.members[0].peer_url))
-    assert (code, "did not succeed: PeerURLConflict" in output, env_file.exists()) == (1, True, False), output
+    assert code == 1, output
+    assert "did not succeed: PeerURLConflict" in output, output
+    assert not env_file.exists(), output
     joining = start(new.name, new.peer_url)
     assert "Start etcd" in joining.stdout.readline()
     terminated = start(queued.name, queued.peer_url)
     eventually(lambda: Code.QUEUED in harness.wait_codes(cluster.workflow_id(queued)), "the second join to queue")
     harness.terminate(cluster.workflow_id(queued))
     output, code = finish(terminated)
-    assert (code, output.startswith("The join did not succeed")) == (1, True), output
+    assert code == 1, output
+    assert output.startswith("The join did not succeed"), output
     new.start(dict(line.split("=", 1) for line in env_file.read_text().splitlines()))
     assert finish(joining) == ("promoted", 0)

@@ -12,12 +12,16 @@ def test_user_without_root_role_is_refused(harness, tmp_path):
     cluster.access = credentials(tmp_path, "reader", PASSWORD)
     new = cluster.new_member()
     result = cluster.join(new).wait(60)
-    assert (result.code, result.json["outcome"], cluster.changes()) == (5, "refused", []), result
+    assert result.code == 5, result
+    assert result.json["outcome"] == "refused", result
+    assert cluster.changes() == [], result
     assert "etcdserver: permission denied" in result.json["reason"]
     assert "root role" in result.json["hint"]
     plan = harness.run("join", cluster.name, new.name, "--peer-url", new.peer_url, "--dry-run", "--json")
     refused = next(check for check in plan.json["checks"] if check["verdict"] == "refuse")
-    assert (plan.code, refused["name"], refused["failure"]) == (5, "access", "PermissionDenied"), plan
+    assert plan.code == 5, plan
+    assert refused["name"] == "access", plan
+    assert refused["failure"] == "PermissionDenied", plan
     doctor = harness.run("doctor", "--json")
     codes = [row["code"] for row in doctor.json["checks"] if row["check"] == f"cluster {cluster.name}"]
     assert "PermissionDenied" in codes, doctor
@@ -29,10 +33,13 @@ def test_missing_credentials_are_refused(harness):
     enable_auth(cluster)
     new = cluster.new_member()
     result = cluster.join(new).wait(60)
-    assert (result.code, result.json["outcome"], cluster.changes()) == (5, "refused", []), result
+    assert result.code == 5, result
+    assert result.json["outcome"] == "refused", result
+    assert cluster.changes() == [], result
     assert "set username and password_file" in result.json["hint"], result
     plan = harness.run("join", cluster.name, new.name, "--peer-url", new.peer_url, "--dry-run", "--json")
-    assert (plan.code, "(UserEmpty)" in plan.json["error"]) == (1, True), plan  # there is no status to evaluate
+    assert plan.code == 1, plan  # there is no status to evaluate
+    assert "(UserEmpty)" in plan.json["error"], plan
     doctor = harness.run("doctor", "--json")
     [row] = [row for row in doctor.json["checks"] if row["check"] == f"cluster {cluster.name}"]
     assert row["level"] == "fail", doctor

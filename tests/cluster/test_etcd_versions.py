@@ -41,9 +41,11 @@ def test_all_operations_work_on_mixed_version_cluster(harness):
     assert cluster.counts() == (1, 1, 0)
     scenarios.replace(cluster, mix)
     # etcd may reject additional removals while its peer connections are younger than 5s.
-    assert (cluster.counts()[1], accepted_removals(cluster)) == (2, 1)
+    assert cluster.counts()[1] == 2
+    assert accepted_removals(cluster) == 1
     scenarios.remove(cluster, mix)
-    assert (cluster.counts()[1], accepted_removals(cluster)) == (2, 2)
+    assert cluster.counts()[1] == 2
+    assert accepted_removals(cluster) == 2
     assert list(cluster.roles().values()) == ["voter"] * 3
 
 
@@ -57,7 +59,8 @@ def test_join_authenticates_on_etcd_3_5(harness, etcd_3_5, tmp_path):
     join = cluster.join(new)
     join.start_member()
     result = join.wait()
-    assert (result.code, result.json["outcome"]) == (0, "promoted"), result
+    assert result.code == 0, result
+    assert result.json["outcome"] == "promoted", result
     assert cluster.counts() == (1, 1, 0)
 
 
@@ -78,7 +81,8 @@ def test_rollback_removes_unstarted_learner_listed_as_voter(harness, etcd_3_5):
     update_peer_url(cluster, cluster.id_of(join.new), "http://127.0.0.1:9")
     harness.cancel(cluster.workflow_id(join.new))
     result = join.wait()
-    assert (result.json["outcome"], cluster.roles()) == ("cancelled", before), result
+    assert result.json["outcome"] == "cancelled", result
+    assert cluster.roles() == before, result
 
 
 def test_join_rolls_back_learner_listed_as_voter(harness, etcd_3_5):
@@ -93,7 +97,8 @@ def test_join_rolls_back_learner_listed_as_voter(harness, etcd_3_5):
     assert "3/3 voters healthy, 1 learner" in harness.run("status", cluster.name).stdout
     harness.resume(workflow_id)
     result = join.wait()
-    assert (result.code, result.json["outcome"]) == (1, "rolled-back"), result
+    assert result.code == 1, result
+    assert result.json["outcome"] == "rolled-back", result
     assert "3.5.31" in result.json["hint"]
     assert cluster.roles() == before
 
@@ -104,7 +109,8 @@ def test_dry_run_warns_about_known_etcd_bugs(harness, etcd_3_5):
     args = ("--peer-url", cluster.new_member().peer_url)
     plan = harness.run("join", cluster.name, "another", *args, "--dry-run", "--json").json
     versions = next(check for check in plan["checks"] if check["name"] == "versions")
-    assert (plan["verdict"], versions["verdict"]) == ("go", "warn"), plan
+    assert plan["verdict"] == "go", plan
+    assert versions["verdict"] == "warn", plan
     assert "etcd 3.5.1" in versions["reason"]
 
 
@@ -121,12 +127,15 @@ def test_etcd_3_4_is_refused(harness, etcd_3_4):
     ):
         assert result.code == 5, result
         assert "3.5 or later is required" in result.stdout, result
-    assert (before, cluster.changes()) == (cluster.roles(), [])
+    assert before == cluster.roles()
+    assert cluster.changes() == []
     assert "3.5 or later is required" in " ".join(harness.run("status", cluster.name).stdout.split())
     doctor = harness.run("doctor", "--json")
     codes = [row["code"] for row in doctor.json["checks"] if row["check"] == f"cluster {cluster.name}"]
-    assert (doctor.code, codes) == (1, ["UnsupportedVersion"]), doctor
+    assert doctor.code == 1, doctor
+    assert codes == ["UnsupportedVersion"], doctor
     setup = harness.run(
         "setup", cluster.name, "--json", env={**harness.env, "MEMBERFLOW_CLUSTERS": str(harness.clusters_file)}
     )
-    assert (setup.code, setup.json["reason_code"]) == (1, "UnsupportedVersion"), setup
+    assert setup.code == 1, setup
+    assert setup.json["reason_code"] == "UnsupportedVersion", setup

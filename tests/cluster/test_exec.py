@@ -41,7 +41,8 @@ def test_first_boot_needs_the_marker_and_an_outage_founds_nothing(harness):
     process = boot(cluster, member, founders)
     logs(process, "(ClusterUnreachable)")
     process.terminate()
-    assert (process.exit_code(), "bootstrap" in process.log.read_text()) == (0, False)
+    assert process.exit_code() == 0
+    assert "bootstrap" not in process.log.read_text()
     assert not (member.directory / "data/member/snap").exists()
 
 
@@ -52,7 +53,8 @@ def test_a_clone_waits_and_a_lost_disk_is_replaced(harness):
     old_id = cluster.id_of(original)
     same = (original.name, "--peer-url", original.peer_url, "--json")
     by_name = harness.run("replace", cluster.name, original.name, *same)
-    assert (by_name.code, f"replace {cluster.name} {old_id} " in by_name.json["hint"]) == (2, True), by_name
+    assert by_name.code == 2, by_name
+    assert f"replace {cluster.name} {old_id} " in by_name.json["hint"], by_name
     refused = harness.run("replace", cluster.name, old_id, *same, "--only-if-down", "--force")
     assert refused.json["failure"] == "MemberNotDown", refused
     clone = boot(cluster, cluster.new_member("clone", peer=original.peer_url), f"--name={original.name}")
@@ -63,7 +65,8 @@ def test_a_clone_waits_and_a_lost_disk_is_replaced(harness):
     assert cluster.counts() == (0, 0, 0)
 
     failed = harness.run("join", cluster.name, *same, "--env-file", str(original.directory / "join.env"))
-    assert (failed.code, f"replace {cluster.name} {old_id} " in failed.json["hint"]) == (1, True), failed
+    assert failed.code == 1, failed
+    assert f"replace {cluster.name} {old_id} " in failed.json["hint"], failed
     members = original.directory / "members.txt"
     members.write_text("".join(f"{m.name} {m.peer_url}\n" for m in cluster.members[:3]))
     apply = ("apply", cluster.name, f"--from={members}", f"--member={original.name}", f"--env-dir={members.parent}")
@@ -129,7 +132,8 @@ def test_only_one_of_two_identical_machines_starts_as_the_learner(harness):
         twin.process.wait(10)
     logs(boot(cluster, new), "another machine with the same name")
     second = boot(cluster, twin, f"--name={new.name}", f"--data-dir={new.directory / 'data'}")
-    assert (second.wait(60), "another `memberflow exec`" in second.log.read_text()) == (2, True)
+    assert second.wait(60) == 2
+    assert "another `memberflow exec`" in second.log.read_text()
 
     new.kill()
     harness.worker.process.send(signal.SIGSTOP)
@@ -163,7 +167,8 @@ def test_a_learner_that_lost_its_log_joins_again_with_the_same_request(harness):
     lose_disk(new)
     eventually(lambda: cluster.progress()[first_id].state == "StateProbe", "the leader to notice")
     refused = harness.run("env", cluster.name, new.name, "--json")
-    assert (refused.code, refused.json.get("reason_code")) == (1, "AlreadyStarted"), refused
+    assert refused.code == 1, refused
+    assert refused.json.get("reason_code") == "AlreadyStarted", refused
     logs(boot(cluster, new), "as learner")
     eventually(lambda: harness.held(cluster.workflow_id(new)), "the hold")
     assert cluster.id_of(new) != first_id
@@ -182,7 +187,8 @@ def test_a_waiting_join_gets_the_member_env_of_a_replacement(harness):
     repeated = harness.run("replace", cluster.name, cluster.id_of(new), *same, "--until", "added")
     assert repeated.code == 0, repeated
     new.start(member_env)
-    assert (replace.wait().code, join.wait().code) == (0, 0)
+    assert replace.wait().code == 0
+    assert join.wait().code == 0
 
 
 def test_a_successor_of_a_dead_voter_prints_the_command_until_the_policy_lets_it_replace(harness):
@@ -195,7 +201,8 @@ def test_a_successor_of_a_dead_voter_prints_the_command_until_the_policy_lets_it
     harness.write_clusters_file()
     logs(process, "because a voter is down")
     votes(cluster, new)
-    assert (old_id in cluster.roles(), list(cluster.roles().values())) == (False, ["voter"] * 3)
+    assert old_id not in cluster.roles()
+    assert list(cluster.roles().values()) == ["voter"] * 3
 
 
 def test_a_queued_replacement_names_its_blocker_and_is_refused_once_its_old_member_is_gone(harness):
@@ -236,7 +243,8 @@ def test_a_queued_replacement_is_refused_if_its_old_member_has_run_in_the_meanti
     eventually(lambda: cluster.progress()[voter_id].state == "StateProbe", "the leader to notice")
     assert harness.run("cancel", cluster.name, blocker.name).code == 0
     outcome = replacement.wait().json
-    assert (outcome["failure"], "has been running" in outcome["reason"]) == ("MemberNotDown", True), outcome
+    assert outcome["failure"] == "MemberNotDown", outcome
+    assert "has been running" in outcome["reason"], outcome
     assert cluster.roles()[voter_id] == "voter"
 
 
@@ -342,7 +350,8 @@ def test_a_rolled_back_learner_joins_again_but_a_removed_voter_does_not(harness)
     strand_learner(cluster, member)
     assert "replace this machine's former member" in member.process.log.read_text()
     outcome = harness.run("watch", cluster.name, member.name, "--json").json
-    assert (outcome["failure"], outcome["reason"].startswith("the former")) == ("StallTimeout", True), outcome
+    assert outcome["failure"] == "StallTimeout", outcome
+    assert outcome["reason"].startswith("the former"), outcome
     del cluster.policy["stall_timeout"]
 
     logs(boot(cluster, member, TEMPORAL_ADDRESS="127.0.0.1:1"), "permanently removed")
@@ -424,7 +433,8 @@ def test_a_restart_logs_its_ids_and_refuses_the_data_of_another_cluster(harness,
     (wal_dir / "bootstrap").touch()
     files = {path: path.stat().st_ctime_ns for path in wal_dir.parents[1].rglob("*")}
     refused = boot(cluster, member, options=("--cluster-id", "c0ffee"))
-    assert (refused.wait(60), status["cluster_id"] in refused.log.read_text()) == (2, True)
+    assert refused.wait(60) == 2
+    assert status["cluster_id"] in refused.log.read_text()
     assert {path: path.stat().st_ctime_ns for path in wal_dir.parents[1].rglob("*")} == files
 
     process = boot(cluster, member, options=("--cluster-id", f"0x{status['cluster_id'].upper()}"))

@@ -231,7 +231,8 @@ def cancel_while_frozen(harness: Harness, case: FrozenCase) -> tuple[Cluster, Re
     subject = subject_of(case, cluster)
     recipient = freeze_on_request(case, cluster, workflow_id_of(case, cluster, subject))
     result = start_change(case, cluster, subject).command.wait()
-    assert (result.code, result.json["outcome"]) == (1, "failed"), result
+    assert result.code == 1, result
+    assert result.json["outcome"] == "failed", result
     assert [recipient.member.name in description for description in result.json["in_doubt"]] == [True], result
     return cluster, recipient, subject
 
@@ -259,7 +260,8 @@ def test_rerun_adopts_learner_added_after_join_failed(short_abort_timeout):
     rerun = cluster.join(new)
     rerun.start_member()
     result = rerun.wait()
-    assert (result.code, result.json["outcome"]) == (0, "promoted"), result
+    assert result.code == 0, result
+    assert result.json["outcome"] == "promoted", result
     assert cluster.roles() == {**before, learner_id: "voter"}
 
 
@@ -284,5 +286,6 @@ def test_cancelled_join_reports_promotion_whose_leader_died_with_the_worker(shor
     harness.cancel(cluster.workflow_id(new))
     harness.worker.start()
     result = join.wait()
-    assert (result.code, result.json["outcome"]) == (0, "promoted"), result
+    assert result.code == 0, result
+    assert result.json["outcome"] == "promoted", result
     assert cluster.roles()[result.json["member_id"]] == "voter"

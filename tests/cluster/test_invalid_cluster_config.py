@@ -36,7 +36,8 @@ def test_running_join_uses_last_valid_config(harness):
         eventually(lambda: "oops: unknown key" in harness.run("doctor").stdout, "doctor to report the error")
         join.start_member()
         result = join.wait()
-    assert (result.code, result.json["outcome"]) == (0, "promoted"), result
+    assert result.code == 0, result
+    assert result.json["outcome"] == "promoted", result
     before.assert_joined(join.new)
 
 
@@ -73,7 +74,8 @@ def test_restarted_worker_ignores_invalid_config_of_another_cluster(harness):
         restart_worker(harness)
         join.start_member()
         result = join.wait()
-        assert (result.code, result.json["outcome"]) == (0, "promoted"), result
+        assert result.code == 0, result
+        assert result.json["outcome"] == "promoted", result
         before.assert_joined(join.new)
         assert cluster.remove(join.new.name).wait().json["outcome"] == "removed"
         assert "oops: unknown key" in harness.run("doctor").stdout
@@ -92,6 +94,7 @@ def test_join_waits_for_valid_config_after_worker_restart(harness):
         eventually(lambda: "oops: unknown key" in join.command.stderr_so_far(), "the join to report the error")
         assert harness.status(workflow_id) == "WORKFLOW_EXECUTION_STATUS_RUNNING"
     result = join.wait()
-    assert (result.code, result.json["outcome"]) == (0, "promoted"), result
+    assert result.code == 0, result
+    assert result.json["outcome"] == "promoted", result
     assert cluster.counts() == (1, 1, 0)
     before.assert_joined(join.new)

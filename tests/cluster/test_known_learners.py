@@ -17,5 +17,7 @@ def test_join_ignores_known_learner(harness):
     join = cluster.join(cluster.new_member(flags=("--max-learners=2",)))
     join.start_member()
     result = join.wait()
-    assert (result.code, result.json["outcome"], result.json["warnings"]) == (0, "promoted", []), result
+    assert result.code == 0, result
+    assert result.json["outcome"] == "promoted", result
+    assert result.json["warnings"] == [], result
     assert cluster.roles()[standby] == "learner"

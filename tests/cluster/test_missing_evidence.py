@@ -49,7 +49,8 @@ def test_voter_that_catches_up_over_slow_link_is_neither_down_nor_counted(harnes
     with catching_up(cluster, slow):
         for _ in range(2):
             status = status_json(harness, cluster)
-            assert (states_in(status)[slow.name], status["failure_tolerance"]) == ("unknown", 0)
+            assert states_in(status)[slow.name] == "unknown"
+            assert status["failure_tolerance"] == 0
         replacement = cluster.replace(slow.name, cluster.new_member(), "--only-if-down")
         assert_refused(replacement.wait(60), Failure.MEMBER_NOT_DOWN)
     assert cluster.changes() == []
@@ -120,4 +121,5 @@ def test_removal_of_the_member_behind_a_load_balancer_does_not_warn_about_the_en
         checks = cluster.remove(leader.name, "--dry-run").wait().json["checks"]
         return any(check["code"] == Code.ENDPOINTS_OUTDATED for check in checks)
 
-    assert (warns(f"http://127.0.0.1:{balancer.port}"), warns(leader.advertised)) == (False, True)
+    assert warns(f"http://127.0.0.1:{balancer.port}") is False
+    assert warns(leader.advertised) is True

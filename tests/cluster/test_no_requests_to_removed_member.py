@@ -31,7 +31,8 @@ def test_rolled_back_learner_is_not_queried(harness):
     join.start_member()
     eventually(lambda: harness.held(cluster.workflow_id(join.new)), "the join to wait for approval")
     result = harness.run("cancel", cluster.name, join.new.name, "--json")
-    assert (result.code, result.json["outcome"]) == (0, "cancelled"), result
+    assert result.code == 0, result
+    assert result.json["outcome"] == "cancelled", result
     assert cluster.counts() == (1, 0, 1)
     assert_not_queried_after_removal(cluster, join.new)
     assert_exits_cleanly(join.new)

@@ -39,7 +39,8 @@ def ask(cluster, *args):
 
 def stop_when_allowed(cluster, member):
     result = cluster.harness.run(*GATE.replace("prod etcd-1", f"{cluster.name} {member.name}").split()[1:], *ANY_UPTIME)
-    assert (result.code, result.stdout) == (0, f"OK to stop {member.name}: {cluster.name} keeps its quorum.\n"), result
+    assert result.code == 0, result
+    assert result.stdout == f"OK to stop {member.name}: {cluster.name} keeps its quorum.\n", result
     member.stop()
 
 
@@ -180,7 +181,8 @@ def test_member_with_force_new_cluster_may_be_stopped_only_on_the_operators_word
     assert ask(cluster, survivor.name, "--timeout", "1h") == (5, Code.FORCE_NEW_CLUSTER)
     assert ask(cluster, survivor.name, "--assume-flag-removed", "--timeout", "30s") == (0, None)
     other = harness.run("ok-to-stop", cluster.name, join.new.name, *ANY_UPTIME, "--json")
-    assert (other.code, Code.FORCE_NEW_CLUSTER in [w["code"] for w in other.json["warnings"]]) == (0, True), other
+    assert other.code == 0, other
+    assert Code.FORCE_NEW_CLUSTER in [w["code"] for w in other.json["warnings"]], other
 
 
 def test_voter_in_a_crash_loop_never_counts(harness):
@@ -190,7 +192,8 @@ def test_voter_in_a_crash_loop_never_counts(harness):
     cluster.revive(crashing)
     assert ask(cluster, leader.name, "--timeout", "20s") == (0, None)
     result = harness.run("ok-to-stop", cluster.name, leader.name, "--json")
-    assert (result.code, result.json.get("reason_code")) == (5, Code.VOTER_RECENTLY_STARTED), result
+    assert result.code == 5, result
+    assert result.json.get("reason_code") == Code.VOTER_RECENTLY_STARTED, result
     assert crashing.name in result.json["error"]
     assert harness.run("ok-to-stop", cluster.name, leader.name, "--min-uptime", "5s", "--timeout", "30s").code == 0
 
@@ -200,8 +203,10 @@ def test_gates_suggest_timeout_only_if_it_was_not_given(harness):
     for gate in (("ok-to-stop", cluster.name, "etcd-1"), ("status", cluster.name, "--check")):
         for timeout in ((), ("--timeout", "5s")):
             result = harness.run(*gate, "--min-uptime", "24h", *timeout)
-            assert (result.code, Code.VOTER_RECENTLY_STARTED in result.stderr) == (5, True), result
-            assert ("--timeout" in result.stderr, "check its log" in result.stderr) == (not timeout, True), result
+            assert result.code == 5, result
+            assert Code.VOTER_RECENTLY_STARTED in result.stderr, result
+            assert ("--timeout" in result.stderr) == (not timeout), result
+            assert "check its log" in result.stderr, result
 
 
 def test_unreadable_peer_certificate_is_a_warning_and_an_expired_one_a_refusal(harness, tmp_path):
@@ -218,7 +223,8 @@ def test_unreadable_peer_certificate_is_a_warning_and_an_expired_one_a_refusal(h
     # So far the worker cannot connect to that port, as if a firewall were in the way.
     result = harness.run("ok-to-stop", cluster.name, leader.name, *ANY_UPTIME, "--timeout", "30s", "--json")
     unread = [w["message"] for w in result.json["warnings"] if w["code"] == Code.PEER_CERTIFICATE_UNREADABLE]
-    assert (result.code, [member.name in message for message in unread]) == (0, [True]), result
+    assert result.code == 0, result
+    assert [member.name in message for message in unread] == [True], result
     assert Code.PEER_CERTIFICATE_UNREADABLE not in harness.run("status", cluster.name, "--json").stdout
     member.kill()
     member.flags = (f"--listen-peer-urls={urls}", f"--peer-cert-file={certificate}", f"--peer-key-file={certificate}")

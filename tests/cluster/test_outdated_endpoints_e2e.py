@@ -42,10 +42,13 @@ def test_member_with_force_new_cluster_does_not_speak_for_a_distant_majority(har
         result = run_on_new_worker(command, majority[0].name, *options)
         assert result.code in (4, 5), result
     plan = run_on_new_worker("join", "new", "--peer-url", "http://127.0.0.1:9", "--dry-run").json
-    assert (plan["verdict"], Code.MEMBER_LISTS_DIFFER in [check["code"] for check in plan["checks"]]) == ("wait", True)
+    assert plan["verdict"] == "wait"
+    assert Code.MEMBER_LISTS_DIFFER in [check["code"] for check in plan["checks"]]
     warnings = run_on_new_worker("status").json["warnings"]
     assert not [w for w in warnings if "--refresh" in w["hint"]], "that would keep only one side's endpoints"
-    assert (len(cluster.member_list(lone)), len(cluster.member_list(majority[0])), cluster.changes()) == (1, 3, [])
+    assert len(cluster.member_list(lone)) == 1
+    assert len(cluster.member_list(majority[0])) == 3
+    assert cluster.changes() == []
 
 
 def test_slow_second_endpoint_of_a_member_is_not_called_outdated(harness):
@@ -79,11 +82,14 @@ def test_new_worker_with_cluster_id_finds_its_cluster_behind_an_endpoint_of_anot
     cluster.endpoints_override = [*other.endpoints(), *cluster.endpoints(), new.advertised]
     harness.write_clusters_file()
     result = harness.run("status", cluster.name, "--json")
-    assert (result.code, result.json.get("status", {}).get("cluster_id")) == (0, cluster_id), result
+    assert result.code == 0, result
+    assert result.json.get("status", {}).get("cluster_id") == cluster_id, result
     assert [w["code"] for w in result.json["warnings"] if other.endpoints()[0] in w["message"]] == ["EndpointsOutdated"]
     join = cluster.join(new)
     join.start_member()
-    assert (join.wait().code, cluster.counts(), other.changes()) == (0, (1, 1, 0), [])
+    assert join.wait().code == 0
+    assert cluster.counts() == (1, 1, 0)
+    assert other.changes() == []
 
 
 def test_join_finishes_on_worker_with_only_outdated_endpoints(harness):
@@ -103,4 +109,5 @@ def test_join_finishes_on_worker_with_only_outdated_endpoints(harness):
         result = join.wait(120)
     finally:
         harness.clusters_file.write_text(original_config)
-    assert (result.code, result.json["outcome"]) == (0, "promoted"), result
+    assert result.code == 0, result
+    assert result.json["outcome"] == "promoted", result

@@ -30,7 +30,9 @@ def test_learner_connected_only_to_leader_is_not_promoted(harness):
     # Among four voters, even one missing link would leave no group that can elect a leader once this one fails.
     cluster.hosts.reconnect(new.name, first, second)
     result = join.wait()
-    assert (result.code, result.json["outcome"], result.json["verified"]) == (0, "promoted", True), result
+    assert result.code == 0, result
+    assert result.json["outcome"] == "promoted", result
+    assert result.json["verified"] is True, result
     assert result.json["failure_tolerance"] == 1, result
 
 
@@ -53,7 +55,8 @@ def test_learner_that_voters_cannot_dial_is_not_promoted(harness, blackholed):
         assert "learner" in cluster.roles().values()
     cluster.hosts.reconnect(new.name, follower(cluster).name)
     result = join.wait()
-    assert (result.code, result.json["outcome"]) == (0, "promoted"), result
+    assert result.code == 0, result
+    assert result.json["outcome"] == "promoted", result
 
 
 def test_join_suggests_member_update_for_voter_with_new_address(harness):
@@ -74,7 +77,8 @@ def test_join_suggests_member_update_for_voter_with_new_address(harness):
     client.close()
     join.start_member()
     result = join.wait()
-    assert (result.code, result.json["warnings"]) == (0, []), result
+    assert result.code == 0, result
+    assert result.json["warnings"] == [], result
 
 
 @pytest.mark.parametrize("cause", ["disk too small", "peer port closed"])
@@ -89,7 +93,8 @@ def test_repeatedly_failing_snapshot_hits_stall_timeout(harness, cause):
     join = cluster.join(new)
     join.start_member()
     result = join.wait()
-    assert (result.code, result.json["outcome"]) == (1, "rolled-back"), result
+    assert result.code == 1, result
+    assert result.json["outcome"] == "rolled-back", result
     expected = rf"the leader failed to send the snapshot \d+ times; check that .* {new.name} has free disk space"
     assert re.search(expected, result.json["reason"]), result.json["reason"]
     assert len(cluster.member_list()) == 3

@@ -37,7 +37,9 @@ def test_five_voters_with_a_broken_link_lose_no_follower_and_choose_a_connected_
 
     cluster.policy = {"min_voters": 2}
     result = cluster.remove(leader.name).wait()
-    assert (result.code, result.json["outcome"], result.json["failure_tolerance"]) == (0, "removed", 0), result
+    assert result.code == 0, result
+    assert result.json["outcome"] == "removed", result
+    assert result.json["failure_tolerance"] == 0, result
     assert cluster.leader() not in (a, b)
     assert set(states(harness, cluster).values()) == {"healthy"}
 
@@ -116,9 +118,7 @@ def test_add_waits_without_the_lock_while_the_source_of_the_member_list_has_a_hu
         eventually(lambda: "outdated member list" in harness.waiting_for(workflow_id) or cluster.changes(), "the wait")
         assert cluster.changes() == []
         status = status_json(harness, cluster)
-        assert (status["lock"]["holder"], source.name in warning(status, Code.MEMBER_STALLED)["message"]) == (
-            None,
-            True,
-        )
+        assert status["lock"]["holder"] is None
+        assert source.name in warning(status, Code.MEMBER_STALLED)["message"]
     join.start_member()
     assert join.wait().json["outcome"] == "promoted"

@@ -33,13 +33,15 @@ def test_refresh_is_advised_only_once_there_are_min_voters(harness):
     cluster.endpoints_override = [*cluster.endpoints(), f"http://127.0.0.1:{free_port()}"]
     harness.write_clusters_file()
     output = harness.run("status", cluster.name).stdout
-    assert ("memberflow join" in output, "--refresh" in output) == (True, False), output
+    assert "memberflow join" in output, output
+    assert "--refresh" not in output, output
     assert cluster.endpoints_override[-1] in output, output
     join = cluster.join(cluster.new_member())
     join.start_member()
     assert join.wait().code == 0
     output = harness.run("status", cluster.name).stdout
-    assert ("memberflow join" in output, "--refresh" in output) == (False, True), output
+    assert "memberflow join" not in output, output
+    assert "--refresh" in output, output
 
 
 def test_hints_repair_a_corrupt_alarm_that_blames_the_majority(harness, tmp_path):

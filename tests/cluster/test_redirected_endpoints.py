@@ -38,7 +38,8 @@ def test_join_survives_redirect_during_sync(harness, other):
     restore_endpoints(cluster)
     join.start_member()
     result = join.wait()
-    assert (result.code, result.json["outcome"]) == (0, "promoted"), result
+    assert result.code == 0, result
+    assert result.json["outcome"] == "promoted", result
     assert cluster.counts() == (1, 1, 0)
     before.assert_joined(join.new)
 
@@ -53,7 +54,8 @@ def test_rollback_waits_until_endpoints_are_restored(harness, other):
     assert join.command.is_running()
     restore_endpoints(cluster)
     result = join.wait()
-    assert (result.code, result.json["outcome"]) == (1, "cancelled"), result
+    assert result.code == 1, result
+    assert result.json["outcome"] == "cancelled", result
     assert cluster.counts() == (1, 0, 1)
     before.assert_unchanged()
 
@@ -77,7 +79,8 @@ def test_lost_promote_response_is_reconciled_after_redirect(harness, other):
     assert join.command.is_running()
     restore_endpoints(cluster)
     result = join.wait()
-    assert (result.code, result.json["outcome"]) == (0, "promoted"), result
+    assert result.code == 0, result
+    assert result.json["outcome"] == "promoted", result
     assert cluster.counts() == (1, 1, 0)
     before.assert_joined(new)
 
@@ -134,7 +137,9 @@ def test_second_name_for_same_cluster_is_refused(harness):
     finally:
         harness.more_tables = ""
         harness.write_clusters_file()
-    assert (result.code, result.json["outcome"], cluster.changes()) == (2, "refused", []), result
+    assert result.code == 2, result
+    assert result.json["outcome"] == "refused", result
+    assert cluster.changes() == [], result
     assert f"clusters {cluster.name} and alias have the same cluster ID" in result.json["reason"], result
 
 

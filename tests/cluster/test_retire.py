@@ -88,7 +88,8 @@ def test_the_machines_join_is_cancelled_and_each_namesake_is_removed(harness):
     join = cluster.join(member)
     join.member_env()
     assert retire(cluster, member.name) == (0, [])
-    assert (join.wait().json["outcome"], len(cluster.roles())) == ("cancelled", 3)
+    assert join.wait().json["outcome"] == "cancelled"
+    assert len(cluster.roles()) == 3
 
     # The machine joins again after each retirement, as one does that has lost its disk.
     for _ in range(2):
@@ -114,4 +115,5 @@ def test_a_queued_retirement_names_the_join_to_cancel_and_leaves_no_successor_of
     assert f"`memberflow cancel {cluster.name} {blocker.name}`" in retirement.stderr_so_far()
     assert harness.run("cancel", cluster.name, blocker.name).code == 0
     result = retirement.wait()
-    assert (result.code, list(cluster.roles().values())) == (0, ["voter"] * 4), result
+    assert result.code == 0, result
+    assert list(cluster.roles().values()) == ["voter"] * 4, result

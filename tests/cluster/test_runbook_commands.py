@@ -149,7 +149,8 @@ SCENARIOS: dict[str, tuple[Callable[[Cluster], Scenario], str]] = {
 @pytest.mark.parametrize(("command", "set_up", "outcome"), [(command, *row) for command, row in SCENARIOS.items()])
 def test_runbook_command_fixes_the_cluster(harness, command, set_up, outcome):
     result = set_up(harness.cluster()).run(command)
-    assert (result.code, result.json["outcome"]) == (0, outcome), result
+    assert result.code == 0, result
+    assert result.json["outcome"] == outcome, result
 
 
 @pytest.mark.parametrize("error", ["not enough started members", "failed to dial endpoint"])
@@ -200,7 +201,8 @@ def test_member_starts_with_output_of_env_command(harness, command):
     else:
         new.start(scenario.member_env().json)
     result = harness.run("watch", scenario.cluster.name, new.name, "--json")
-    assert (result.code, result.json["outcome"]) == (0, "promoted"), result
+    assert result.code == 0, result
+    assert result.json["outcome"] == "promoted", result
 
 
 @pytest.mark.parametrize("has_password", [False, True])
@@ -247,7 +249,8 @@ def test_cluster_recovers_from_last_surviving_voter(harness, tmp_path, has_passw
     join = cluster.join(new)
     join.start_member()
     result = join.wait()
-    assert (result.code, result.json["voters"]) == (0, sorted([survivor.name, new.name])), result
+    assert result.code == 0, result
+    assert result.json["voters"] == sorted([survivor.name, new.name]), result
     assert run(f"ETCDCTL_ENDPOINTS={new.client_url} etcdctl get kept | grep -x yes") == 0
 
 

@@ -32,12 +32,14 @@ def test_wait_shows_its_deadline_and_timeout_prints_the_command_to_run_again(har
     glance, status = (command.wait() for command in commands)
     advice = f"Next: start etcd there with an empty data directory and the variables in {env_file}"
     for output in (glance.stderr, status.stdout):
-        assert (f"until {until}" in output, output.count(diagnosis)) == (True, 1), output
+        assert f"until {until}" in output, output
+        assert output.count(diagnosis) == 1, output
         assert advice in map(str.strip, output.splitlines()), output
 
     result = watching.wait()
     error = result.stderr.partition("Error: ")[2]
-    assert (result.code, "memberflow env" in error) == (1, False), result
+    assert result.code == 1, result
+    assert "memberflow env" not in error, result
     assert f"did not start within start_timeout (16s): {diagnosis}" in " ".join(error.split())
     assert shlex.split(error.splitlines()[-1]) == ["memberflow", *join]
     assert max(map(len, (glance.stderr + status.stdout + result.stderr).splitlines())) <= 200

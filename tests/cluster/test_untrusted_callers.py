@@ -166,10 +166,12 @@ async def test_forged_step_and_policy_are_ignored(attacker):
     """A mutation uses its own step and the worker's policy. A forged `add` step once took three voters down to one."""
     target = attacker.cluster.id_of(follower(attacker.cluster))
     result = await attacker.execute("RemoveMember", "remove_member", attacker.step_input(target))
-    assert (result["sent"], "min_voters is 3" in result["reason"]["message"]) == (False, True), result
+    assert result["sent"] is False, result
+    assert "min_voters is 3" in result["reason"]["message"], result
     join = change_id(attacker.cluster.name, "join", "x")
     result = await attacker.execute("JoinMember", "remove_learner", attacker.step_input(target), join)
-    assert (result["sent"], "has become a voter" in result["reason"]["message"]) == (False, True), result
+    assert result["sent"] is False, result
+    assert "has become a voter" in result["reason"]["message"], result
     error_text = await attacker.execute("JoinMember", "remove_member", attacker.step_input(target), join)
     assert "UntrustedCaller: remove_member must not be run by JoinMember" in error_text
 
@@ -179,7 +181,8 @@ async def test_mutation_without_the_cluster_lock_is_not_sent(attacker):
     forged_input = attacker.step_input("", peer_urls=["http://127.0.0.1:1"])
     join = change_id(attacker.cluster.name, "join", "x")
     result = await attacker.execute("JoinMember", "add_learner", forged_input, join)
-    assert (result["sent"], result["lock_lost"]) == (False, True), result
+    assert result["sent"] is False, result
+    assert result["lock_lost"] is True, result
 
 
 async def test_unreadable_outcome_does_not_break_changes_listing(harness, attacker):
@@ -201,5 +204,6 @@ async def test_forged_force_is_rejected_when_not_allowed(harness, attacker):
     )
     target = attacker.cluster.id_of(follower(attacker.cluster))
     result = await attacker.execute("RemoveMember", "remove_member", attacker.step_input(target, force=True))
-    assert (result["sent"], result["reason"]["code"]) == (False, "NotAllowed"), result
+    assert result["sent"] is False, result
+    assert result["reason"]["code"] == "NotAllowed", result
     assert "--force is not allowed" in result["reason"]["message"]

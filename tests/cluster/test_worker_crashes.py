@@ -33,7 +33,8 @@ def test_join_waits_for_worker_after_crash_in_preflight(harness):
         harness.worker.start()
     join.start_member()
     result = join.wait(RECOVERY_TIMEOUT)
-    assert (result.code, result.json["outcome"]) == (0, "promoted"), result
+    assert result.code == 0, result
+    assert result.json["outcome"] == "promoted", result
     assert cluster.counts() == (1, 1, 0)
     before.assert_joined(join.new)
 
@@ -47,7 +48,9 @@ def test_join_resumes_after_worker_crash_during_snapshot(harness):
     assert_snapshot_reported(join)
     restart_worker(harness)
     result = join.wait(RECOVERY_TIMEOUT)
-    assert (result.code, result.json["outcome"], result.json.get("verified")) == (0, "promoted", True), result
+    assert result.code == 0, result
+    assert result.json["outcome"] == "promoted", result
+    assert result.json.get("verified") is True, result
     assert cluster.counts() == (1, 1, 0)
     before.assert_joined(join.new)
 
@@ -77,7 +80,8 @@ def test_thawed_worker_does_not_send_timed_out_mutation(harness):
     leader.faults.clear()
     harness.worker = harness.start_extra_worker()
     result = join.wait(90)
-    assert (result.code, result.json["outcome"]) == (0, "promoted"), result
+    assert result.code == 0, result
+    assert result.json["outcome"] == "promoted", result
     log_offset = len(frozen.log_text())
     frozen.process.send(signal.SIGCONT)
 

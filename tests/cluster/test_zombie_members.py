@@ -57,7 +57,8 @@ def test_zombie_is_not_counted_as_voter_and_cannot_be_removed(harness):
     assert f"old ({ZOMBIE_ID}) is a zombie member" in output
 
     result = cluster.remove(ZOMBIE_ID, "--force").wait()
-    assert (result.code, result.json["outcome"]) == (5, "refused"), result
+    assert result.code == 5, result
+    assert result.json["outcome"] == "refused", result
     assert "etcd would crash" in result.json["hint"]
     assert cluster.changes() == []
 
@@ -93,6 +94,8 @@ def test_new_member_that_lists_zombies_is_rolled_back(harness):
     join = cluster.join(cluster.new_member(binary=latest_binary("3.6")))
     join.start_member()
     result = join.wait()
-    assert (result.code, result.json["outcome"], result.json["failure"]) == (1, "rolled-back", "UnfitMember"), result
+    assert result.code == 1, result
+    assert result.json["outcome"] == "rolled-back", result
+    assert result.json["failure"] == "UnfitMember", result
     assert f"lists zombie members (etcd#20967): {ZOMBIE_ID}" in result.json["reason"]
     assert set(cluster.roles().values()) == {"voter"}

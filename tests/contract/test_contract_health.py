@@ -14,20 +14,24 @@ def check_health(backend, learner_id: str = ""):
 
 def test_only_the_health_check_reveals_a_hung_disk(backend):
     healthy = check_health(backend)
-    assert (healthy.health.stalled, healthy.diverged, len(healthy.revisions)) == ((), set(), 3)
+    assert healthy.health.stalled == ()
+    assert healthy.diverged == set()
+    assert len(healthy.revisions) == 3
     follower = next(m for m in healthy.voters if m.id != healthy.leader)
     with backend.hung_disk(follower.id):
         status = backend.etcd.check_status()
         assert status.state(follower) is State.UNCHECKED
         status = backend.etcd.with_health(status)
-        assert (status.voters_in(*FAILED), status.state(follower)) == ((follower,), State.STALLED)
+        assert status.voters_in(*FAILED) == (follower,)
+        assert status.state(follower) == State.STALLED
     eventually(lambda: len(check_health(backend).voters_in(State.HEALTHY)) == 3, "the voter to recover")
 
 
 def test_learner_with_hung_disk_is_stalled(backend):
     learner = add_started(backend)
     status = check_health(backend, learner.id)
-    assert (status.state(learner), status.health.revision_conflicts) == (State.HEALTHY, ())
+    assert status.state(learner) == State.HEALTHY
+    assert status.health.revision_conflicts == ()
     with backend.hung_disk(learner.id):
         assert backend.etcd.with_health(status, learner.id).health.stalled == (learner.id,)
 
@@ -39,4 +43,5 @@ def test_divergence_is_found_while_an_alarm_is_active(backend):
     backend.fill(status.leader)
     eventually(lambda: odd.id in backend.etcd.check_status().readers, "the member to respond")
     status = check_health(backend)
-    assert (status.diverged, status.health.stalled) == ({odd.id}, ())
+    assert status.diverged == {odd.id}
+    assert status.health.stalled == ()

@@ -157,7 +157,8 @@ def test_playbook_adds_and_removes_member(ansible, host, harness):
     assert len(cluster.member_list()) == 3
 
     joined = playbook.run()
-    assert (joined.code, "does not support Ansible" in joined.stderr) == (0, False), joined
+    assert joined.code == 0, joined
+    assert "does not support Ansible" not in joined.stderr, joined
     assert new.name in host.voters(cluster)
     second_run = playbook.run()
     assert "changed=0" in second_run.stdout, second_run
@@ -165,7 +166,8 @@ def test_playbook_adds_and_removes_member(ansible, host, harness):
     member_id = cluster.id_of(new)
     host.kill_pid_in(playbook.unit.pid_file)
     restarted = playbook.run()
-    assert (restarted.code, cluster.id_of(new)) == (0, member_id), restarted
+    assert restarted.code == 0, restarted
+    assert cluster.id_of(new) == member_id, restarted
 
     removed = playbook.run(member_state="absent")
     assert removed.code == 0, removed
@@ -209,13 +211,17 @@ def test_documented_play_adds_member_without_exec(is_replacement, ansible, host,
     (playbook.home / "add-member.yml").write_text(play)
 
     check_mode = playbook.run("--check", "--diff", command=PLAY_COMMAND)
-    assert (check_mode.code, len(cluster.member_list()), env_file.exists()) == (0, 3, False), check_mode
+    assert check_mode.code == 0, check_mode
+    assert len(cluster.member_list()) == 3, check_mode
+    assert not env_file.exists(), check_mode
 
     joined = playbook.run(command=PLAY_COMMAND)
     assert joined.code == 0, joined
-    assert (new.name in host.voters(cluster), old.name in host.voters(cluster)) == (True, not is_replacement)
+    assert new.name in host.voters(cluster)
+    assert (old.name in host.voters(cluster)) == (not is_replacement)
     second_run = playbook.run(command=PLAY_COMMAND)
-    assert (second_run.code, "changed=0" in second_run.stdout) == (0, True), second_run
+    assert second_run.code == 0, second_run
+    assert "changed=0" in second_run.stdout, second_run
 
     host.kill_pid_in(playbook.unit.pid_file)
     while_down = playbook.run(command=PLAY_COMMAND)
@@ -228,7 +234,9 @@ def test_playbook_requires_a_unit_with_exec(ansible, host, harness):
     playbook = Playbook(ansible, host, cluster, cluster.new_member())
     playbook.unit.exec_start.write_text(playbook.unit.etcd_command)
     failed = playbook.run()
-    assert (failed.code, len(cluster.member_list()), playbook.unit.pid_file.exists()) == (2, 3, False), failed
+    assert failed.code == 2, failed
+    assert len(cluster.member_list()) == 3, failed
+    assert not playbook.unit.pid_file.exists(), failed
 
 
 @pytest.mark.parametrize("is_explicit", [False, True], ids=["by-exec", "member_replaces"])
@@ -279,7 +287,8 @@ def test_playbook_moves_only_voter_with_clients_updated(ansible, host, harness):
     old_id = cluster.id_of(cluster.members[0])
     playbook = Playbook(ansible, host, cluster, cluster.new_member_on("127.0.0.2"))
     refused = playbook.run("--check", member_replaces=old_id)
-    assert (refused.code, "`member_clients_updated`" in refused.stdout) == (2, True), refused
+    assert refused.code == 2, refused
+    assert "`member_clients_updated`" in refused.stdout, refused
     allowed = playbook.run("--check", member_replaces=old_id, member_clients_updated=True)
     assert allowed.code == 0, allowed
 
@@ -310,7 +319,8 @@ def test_rolling_restart_keeps_quorum_only_with_the_gate(ansible, size, is_gated
         (host.directory / "memberflow").symlink_to(shutil.which("true"))
     with WriteLoad(cluster) as load, (rollout := Rollout(cluster, load)).serve(host.directory / "systemctl"):
         result = run_restart_playbook(ansible, host, cluster)
-    assert (result.code, rollout.restarted) == (0, [member.name for member in cluster.members]), result
+    assert result.code == 0, result
+    assert rollout.restarted == [member.name for member in cluster.members], result
     assert rollout.stopped_writes[:1] == ([] if is_gated else ["etcd-2"]), load.gaps
     assert (max(load.gaps, default=0) < OUTAGE) == is_gated, load.gaps
 
@@ -326,7 +336,8 @@ def test_rolling_restart_ends_at_first_host_that_may_not_be_stopped(ansible, hos
     eventually(lambda: time.monotonic() >= started_at + MIN_UPTIME, "the voters to count for the first host's check")
     with WriteLoad(cluster) as load, (rollout := Rollout(cluster, load)).serve(host.directory / "systemctl"):
         result = run_restart_playbook(ansible, host, cluster, **variables)
-    assert (result.code, "not OK to stop etcd-2" in result.stdout) == (2, True), result
+    assert result.code == 2, result
+    assert "not OK to stop etcd-2" in result.stdout, result
     assert "(--min-uptime)" not in result.stdout, result
     assert rollout.restarted == [path.name for path in host.directory.glob("etcd-?")] == ["etcd-1"]
 

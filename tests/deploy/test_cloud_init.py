@@ -56,7 +56,8 @@ def test_unit_passes_systemd_analyze(systemd_analyze, tmp_path):
     shutil.copytree("/lib/systemd/system", tmp_path / "usr/lib/systemd/system", symlinks=True)
     command = (systemd_analyze, "verify", "--man=no", f"--root={tmp_path}", "etcd.service")
     result = run(*command, env={"PATH": "/usr/bin:/bin"})
-    assert (result.code, "etcd.service" in result.stderr) == (0, False), result
+    assert result.code == 0, result
+    assert "etcd.service" not in result.stderr, result
 
 
 def write_files(root, files):
@@ -124,7 +125,8 @@ def test_first_machine_of_a_group_is_bootstrapped_and_pinned_to_its_cluster(
         result = bare_debian.boot(script, tmp_path.parent, {"TEMPORAL_ADDRESS": harness.server.address}, timeout=300)
     finally:
         harness.more_tables = ""
-    assert (result.code, "but --cluster-id is abc" in result.stderr) == (0, True), result
+    assert result.code == 0, result
+    assert "but --cluster-id is abc" in result.stderr, result
     members = json.loads((tmp_path / "status.json").read_text())["status"]["members"]
     assert [entry["name"] for entry in members] == [member.name]
 
@@ -176,9 +178,12 @@ def test_unit_joins_restarts_and_replaces_itself_under_systemd(settings, bare_de
     assert result.code == 0, result
     assert {"/usr/local/bin/etcd", "ActiveState=active", "NRestarts=0"} <= set(result.stdout.splitlines()), result
     joined, replaced = (json.loads((tmp_path / f"{name}.json").read_text()) for name in ("joined", "replaced"))
-    assert (joined["outcome"], replaced["outcome"]) == ("promoted", "replaced")
+    assert joined["outcome"] == "promoted"
+    assert replaced["outcome"] == "replaced"
     voter_ids = {f"{member.ID:x}" for member in cluster.member_list() if not member.isLearner}
-    assert (len(voter_ids), joined["member_id"] in voter_ids, replaced["member_id"] in voter_ids) == (4, False, True)
+    assert len(voter_ids) == 4
+    assert joined["member_id"] not in voter_ids
+    assert replaced["member_id"] in voter_ids
 
 
 @pytest.mark.parametrize("checksum_matches", [True, False])

@@ -123,4 +123,5 @@ def test_documented_compose_commands_add_a_voter(services, tmp_path):
     member_env = dict(line.split("=", 1) for line in run_in_worker(print_env).stdout.splitlines())
     services.start("etcd4", **member_env)
     watched = run_in_worker(watch)
-    assert (watched.code, "Added etcd4 to demo as a voter" in watched.stdout) == (0, True), watched
+    assert watched.code == 0, watched
+    assert "Added etcd4 to demo as a voter" in watched.stdout, watched

@@ -34,7 +34,8 @@ def seeded_base(docker, base_image):
 
 def test_image_does_not_contain_temporal(docker, memberflow_image):
     result = docker("run", "--rm", "--network=none", memberflow_image, "fetch")
-    assert (result.code, "cannot find a usable Temporal CLI" in result.stderr) == (3, True), result
+    assert result.code == 3, result
+    assert "cannot find a usable Temporal CLI" in result.stderr, result
 
 
 def test_demo_runs_in_compose_image(docker, build_image, seeded_base, etcd_binary):
@@ -50,10 +51,12 @@ def test_containerized_worker_completes_join(containers):
     """The worker runs as a non-root user with no capabilities and a read-only file system, and stops gracefully."""
     containers.add_member("etcd-4")
     result = containers.watch_change("etcd-4")
-    assert (result.code, result.json["outcome"]) == (0, "promoted"), result
+    assert result.code == 0, result
+    assert result.json["outcome"] == "promoted", result
     worker = containers.worker
     assert worker.exec_run(["id", "-u"]).output.strip() == b"10001"
     worker.stop(timeout=30)
     worker.reload()
     state = worker.attrs["State"]
-    assert (state["ExitCode"], state["OOMKilled"]) == (0, False)
+    assert state["ExitCode"] == 0
+    assert state["OOMKilled"] is False

@@ -148,8 +148,11 @@ def test_executable_names_the_supported_pythons(dist, fresh_env, tmp_path, versi
     assert created.code == 0, created
     env = {**fresh_env, "PATH": f"{tmp_path}/python/bin:{tmp_path}:{SYSTEM_PATH}"}
     result = run(only_match(dist, "*.pyz"), "--version", env=env)
-    assert (result.code, result.stdout, len(result.stderr.splitlines())) == (2, "", 1), result
-    assert (f" {version}." in result.stderr, "3.11 to 3.14" in result.stderr) == (True, True), result
+    assert result.code == 2, result
+    assert result.stdout == "", result
+    assert len(result.stderr.splitlines()) == 1, result
+    assert f" {version}." in result.stderr, result
+    assert "3.11 to 3.14" in result.stderr, result
     interpreter, executable = result.stderr.split("`")[1].split()
     (tmp_path / interpreter).symlink_to(Path(sys.executable).resolve())
     assert run(interpreter, executable, "--version", env=env).stdout.startswith(f"memberflow {VERSION}")
@@ -262,9 +265,11 @@ def test_release_workflow_checks_tag(tmp_path, tag, version, collection_version,
     (tmp_path / "CHANGELOG.md").write_text(f"## {heading}\n\nThe next release will be 1.2.3.\n")
     result = run_release_step("Check the tag", tmp_path, tag)
     if error:
-        assert (result.code, error in result.stderr) == (1, True), result
+        assert result.code == 1, result
+        assert error in result.stderr, result
     else:
-        assert (result.code, (tmp_path / "env").read_text()) == (0, f"VERSION={version}\n"), result
+        assert result.code == 0, result
+        assert (tmp_path / "env").read_text() == f"VERSION={version}\n", result
 
 
 @pytest.mark.parametrize(
@@ -273,7 +278,8 @@ def test_release_workflow_checks_tag(tmp_path, tag, version, collection_version,
 def test_only_release_candidate_is_published_as_prerelease(tmp_path, tag, version, is_candidate):
     (tmp_path / "gh").symlink_to("/bin/echo")
     result = run_release_step("Publish", tmp_path, tag, VERSION=version, PATH=f"{tmp_path}:{SYSTEM_PATH}")
-    assert (result.code, "--prerelease" in result.stdout.split()) == (0, is_candidate), result
+    assert result.code == 0, result
+    assert ("--prerelease" in result.stdout.split()) == is_candidate, result
 
 
 def commit_and_tag(repository, tag, files):
@@ -300,7 +306,9 @@ def test_release_workflow_checks_histories_of_earlier_tags(tmp_path, earlier_tag
     if content == "recorded":
         assert result.code == 0, result
     else:
-        assert (result.code, history in result.stdout, earlier_tag in result.stderr) == (1, True, True), result
+        assert result.code == 1, result
+        assert history in result.stdout, result
+        assert earlier_tag in result.stderr, result
 
 
 def follow_release_notes(directory, machine):
@@ -320,7 +328,8 @@ def test_release_notes_install_executable_for_the_machine(tmp_path, machine, exp
         (tmp_path / f"memberflow-{VERSION}-linux-{arch}.pyz").write_text(arch)
     assert run("sh", "-c", "sha256sum *.pyz >SHA256SUMS", env={"PATH": SYSTEM_PATH}, cwd=tmp_path).code == 0
     result, installed = follow_release_notes(tmp_path, machine), tmp_path / "bin" / "memberflow"
-    assert (result.code == 0, installed.read_text() if installed.exists() else None) == (bool(expected), expected)
+    assert (result.code == 0) == bool(expected)
+    assert (installed.read_text() if installed.exists() else None) == expected
 
 
 @pytest.mark.parametrize("case", ["intact", "altered", "not listed"])
@@ -365,7 +374,8 @@ def test_github_workflows_pass_actionlint():
     result = run(
         "go", "run", linter, *(ROOT / ".github" / "workflows").iterdir(), env=dict(os.environ), timeout=TIMEOUT
     )
-    assert (result.code, result.stdout) == (0, ""), result
+    assert result.code == 0, result
+    assert result.stdout == "", result
 
 
 # ---- Bootstrapping on a minimal machine ----
@@ -460,7 +470,8 @@ def test_installation_runs_python_example_and_uninstalls_without_a_trace(fresh_e
         env["PATH"] = f"{prefix}/bin:{SYSTEM_PATH}"
         cleanup.callback(run, "sh", "-c", "memberflow down", env=env)
         set_up = run("sh", "-ec", installed.stdout.splitlines()[-1], env=env)
-        assert (set_up.code, (config / "prod.password").exists()) == (0, True), set_up
+        assert set_up.code == 0, set_up
+        assert (config / "prod.password").exists(), set_up
 
         (tmp_path / "join.py").write_text(example.replace("https://10.0.0.14:2380", new.peer_url))
         script = f"{expose_temporal.replace('7233', str(free_port()))}{sys.executable} join.py"
@@ -471,10 +482,12 @@ def test_installation_runs_python_example_and_uninstalls_without_a_trace(fresh_e
             new.start(dict(line.split("=", 1) for line in env_file.read_text().splitlines()))
         assert joined.result().stdout.endswith("promoted\n"), joined.result()
 
-        assert ("PREFIX=/usr/local\n" in uninstall, "CONFIG=/etc/memberflow\n" in uninstall) == (True, True)
+        assert "PREFIX=/usr/local\n" in uninstall
+        assert "CONFIG=/etc/memberflow\n" in uninstall
         script = uninstall.replace("/usr/local", str(prefix)).replace("/etc/memberflow", str(config))
         uninstalled = run("sh", "-ec", script, env=env)
-        assert (uninstalled.code, [path for path in home.rglob("*") if not path.is_dir()]) == (0, []), uninstalled
+        assert uninstalled.code == 0, uninstalled
+        assert [path for path in home.rglob("*") if not path.is_dir()] == [], uninstalled
 
 
 @pytest.mark.parametrize("missing", ["ensurepip", "venv"])

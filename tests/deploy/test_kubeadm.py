@@ -228,7 +228,8 @@ def test_control_plane_node_joins_and_leaves(nodes, harness, admin_conf):
         first.run(block)
     (new.manifest.parent / "kube-apiserver.yaml").touch()  # marks it as a control plane node
     reset = new.host.run(new.root / "bin" / "kubeadm", "reset", "phase", "remove-etcd-member", "--v=5")
-    assert (reset.code, "member was already removed" in reset.stderr) == (0, True), reset
+    assert reset.code == 0, reset
+    assert "member was already removed" in reset.stderr, reset
 
 
 def test_dead_control_plane_node_is_replaced(nodes, harness, kubeadm, admin_conf):

@@ -52,7 +52,8 @@ def test_pod_is_admitted_under_restricted_pod_security(api_server, name, workloa
 
     del spec["securityContext"]["seccompProfile"]  # which the "baseline" level would allow
     status, response = api_server.request("POST", pods, {"metadata": {"name": f"{name}-control"}, "spec": spec})
-    assert (status, 'violates PodSecurity "restricted' in response.get("message", "")) == (403, True), response
+    assert status == 403, response
+    assert 'violates PodSecurity "restricted' in response.get("message", ""), response
 
 
 def test_second_run_of_certificate_commands_keeps_the_ca(tmp_path):

@@ -93,7 +93,8 @@ def test_primary_survives_documented_rotation(cluster, nodes, tmp_path):
         apply = Apply(cluster, tmp_path, new, *re.sub(r"--(from|env-dir) \S+", "", APPLY).split()[3:])
         apply.start_members()
         result = apply.command.wait()
-        assert (result.code, "WatchersOnOldMember" in result.json["warning_codes"]) == (0, True), result
+        assert result.code == 0, result
+        assert "WatchersOnOldMember" in result.json["warning_codes"], result
         eventually(lambda: all(member.process.exit_code() is not None for member in old), "the old members' exit")
         removed_at = time.time()
 
@@ -110,7 +111,9 @@ def test_primary_survives_documented_rotation(cluster, nodes, tmp_path):
     assert [write.stderr for write in writes if write.code] == []
     assert "demot" not in primary.log().lower()
     status = primary.get("patroni")
-    assert (status["role"], status["timeline"], status["postmaster_start_time"]) == ("primary", 1, started_at)
+    assert status["role"] == "primary"
+    assert status["timeline"] == 1
+    assert status["postmaster_start_time"] == started_at
     assert writes
     eventually(
         lambda: int(replica.sql("select count(*) from writes").stdout) == len(writes), "every row on the replica"

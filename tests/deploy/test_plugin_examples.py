@@ -126,9 +126,8 @@ def test_command_without_key_reports_missing_key(encrypted, cluster, tmp_path):
     other_keys.write_text(new_key())
     watch = ("watch", cluster.name, cluster.members[0].name)
     without_key = encrypted.start(*watch, PAYLOAD_KEYS=str(other_keys)).wait()
-    assert (without_key.code, "add the key to the file named by PAYLOAD_KEYS" in without_key.stderr) == (2, True), (
-        without_key
-    )
+    assert without_key.code == 2, without_key
+    assert "add the key to the file named by PAYLOAD_KEYS" in without_key.stderr, without_key
     other_keys.write_text(new_key() + (tmp_path / "payload.keys").read_text())
     assert encrypted.start(*watch, PAYLOAD_KEYS=str(other_keys)).wait().code == 5
 

@@ -47,7 +47,9 @@ def test_documented_setup_passes_doctor(harness):
     cluster = harness.cluster()
     result = harness.run("doctor", "--json")
     levels = {check["check"]: check["level"] for check in result.json["checks"]}
-    assert (result.code, levels["workers"], levels[f"cluster {cluster.name}"]) == (0, "ok", "ok"), result
+    assert result.code == 0, result
+    assert levels["workers"] == "ok", result
+    assert levels[f"cluster {cluster.name}"] == "ok", result
 
 
 def test_dead_member_replaced_by_id_while_visibility_is_down(harness, production_temporal):
@@ -66,9 +68,11 @@ def test_dead_member_replaced_by_id_while_visibility_is_down(harness, production
         replacement.start_member()
         result = replacement.wait()
         doctor = harness.run("doctor", "--json")
-    assert (result.code, result.json["outcome"]) == (0, "replaced"), result
+    assert result.code == 0, result
+    assert result.json["outcome"] == "replaced", result
     failed = [check["check"] for check in doctor.json["checks"] if check["level"] == "fail"]
-    assert (doctor.code, failed) == (3, ["visibility"]), doctor
+    assert doctor.code == 3, doctor
+    assert failed == ["visibility"], doctor
 
 
 def test_command_reports_temporal_database_outage(harness, production_temporal):

@@ -123,7 +123,8 @@ def test_apply_commands_are_no_ops_for_current_members(host, harness):
     script = re.sub("|".join(substitutions), lambda match: substitutions[match[0]], block_with("memberflow apply"))
     before = len(cluster.changes())
     result = host.run("sh", "-ec", script, cwd=host.directory)
-    assert (result.code, result.stdout.count(" already")) == (0, 3), result
+    assert result.code == 0, result
+    assert result.stdout.count(" already") == 3, result
     assert len(cluster.changes()) == before
 
 

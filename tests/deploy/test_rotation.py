@@ -73,7 +73,9 @@ def test_api_server_survives_documented_rotation(harness, tmp_path):
     with ThreadPoolExecutor() as threads, ApiServer(tmp_path / "kubernetes") as api:
         api.start([member.client_url for member in old])
         refused = harness.run(*(word for word in apply if word != "--clients-updated"), "--json")
-        assert (refused.code, refused.json["failure"], cluster.changes()) == (5, "ClientsNotUpdated", []), refused
+        assert refused.code == 5, refused
+        assert refused.json["failure"] == "ClientsNotUpdated", refused
+        assert cluster.changes() == [], refused
 
         api.start(endpoints_before)
         load = Workload(api)
@@ -96,7 +98,8 @@ def test_api_server_survives_documented_rotation(harness, tmp_path):
 
         refreshed = harness.run(*refresh, env={**harness.env, "MEMBERFLOW_CLUSTERS": str(harness.clusters_file)})
         endpoints = tomllib.loads(harness.clusters_file.read_text())["clusters"][cluster.name]["endpoints"]
-        assert (refreshed.code, set(endpoints)) == (0, {member.advertised for member in new}), refreshed
+        assert refreshed.code == 0, refreshed
+        assert set(endpoints) == {member.advertised for member in new}, refreshed
 
         api.start(endpoints_after)
         assert {item["metadata"]["name"] for item in api.request("GET", CONFIG_MAPS)[1]["items"]} >= set(load.written)

@@ -94,7 +94,8 @@ def test_snapshot_is_restored_beside_a_waiting_exec(host, harness):
     first.wait_until_serving()
 
     status = harness.run("status", cluster.name)
-    assert (status.code, status.stderr.splitlines()[-1]) == (1, f'  cluster_id = "{new_id}"'), status
+    assert status.code == 1, status
+    assert status.stderr.splitlines()[-1] == f'  cluster_id = "{new_id}"', status
     logs(boot(cluster, second), f'cluster_id = "{new_id}"')
     assert "(WrongCluster) (WrongCluster)" not in second.process.log.read_text()
     cluster.access["cluster_id"] = new_id

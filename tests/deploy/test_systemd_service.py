@@ -153,6 +153,7 @@ def test_etcd_starts_at_the_next_boot_after_exec_is_uninstalled(bare_debian, etc
         """
     result = bare_debian.boot(script, tmp_path.parent, {}, timeout=TIMEOUT)
     assert result.code == 0, result
-    assert (files_containing(bare_debian, api_key), (tmp_path / "temporal.toml").exists()) == (set(), False)
+    assert files_containing(bare_debian, api_key) == set()
+    assert not (tmp_path / "temporal.toml").exists()
     result = bare_debian.boot(after_reboot, tmp_path.parent, {}, timeout=TIMEOUT)
     assert result.code == 0, result

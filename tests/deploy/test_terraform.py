@@ -139,6 +139,7 @@ def test_replacing_every_machine_requires_clients_updated(host, harness):
     terraform = Terraform(host, cluster, ())
     terraform.run("apply", "-auto-approve", updated=True)
     refused = terraform.run("apply", "-auto-approve", '-replace=terraform_data.machine["web-6"]', code=1)
-    assert ("ClientsNotUpdated" in refused, re.search(r"machine.*Destroying", refused)) == (True, None), refused
+    assert "ClientsNotUpdated" in refused, refused
+    assert re.search(r"machine.*Destroying", refused) is None, refused
     applied = terraform.run("apply", "-auto-approve", updated=True)
     assert re.search(r"members: Creation complete(?s:.*)machine.*Destroying", applied), applied

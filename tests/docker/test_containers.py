@@ -27,7 +27,9 @@ def test_join_survives_container_restart_during_snapshot(containers):
     other.start()
     assert containers.address("etcd-4") != address
     result = containers.watch_change("etcd-4")
-    assert (result.code, result.json["outcome"], result.json["verified"]) == (0, "promoted", True), result
+    assert result.code == 0, result
+    assert result.json["outcome"] == "promoted", result
+    assert result.json["verified"] is True, result
 
 
 def test_deleted_container_is_replaced_under_same_name(containers):
@@ -37,7 +39,9 @@ def test_deleted_container_is_replaced_under_same_name(containers):
     containers.members["etcd-2"].remove(force=True)
     containers.add_member("etcd-2", "replace", old)
     result = containers.watch_change("etcd-2")
-    assert (result.code, result.json["outcome"], result.json["verified"]) == (0, "replaced", True), result
+    assert result.code == 0, result
+    assert result.json["outcome"] == "replaced", result
+    assert result.json["verified"] is True, result
     assert "http://etcd-2:2379" in result.json["voter_urls"]
 
 

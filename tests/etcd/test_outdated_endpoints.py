@@ -66,7 +66,8 @@ def test_check_does_not_wait_for_outdated_endpoint_once_the_worker_has_seen_the_
     status = etcd.check_status()
     elapsed = time.monotonic() - started
     release.set()
-    assert (list(status.statuses), elapsed < 15) == (["a"], True)
+    assert list(status.statuses) == ["a"]
+    assert elapsed < 15
 
 
 def after_first_check(quick: StubMember, slow: StubMember) -> EtcdClient:
@@ -79,7 +80,8 @@ def after_first_check(quick: StubMember, slow: StubMember) -> EtcdClient:
 def test_slow_endpoint_is_waited_for_if_it_is_the_only_way_to_a_member(servers):
     near, far = servers(member(0xA, 0xB)), servers(member(0xB, 0xA, delay=SLOW))
     status = after_first_check(near, far).check_status()
-    assert (list(status.statuses), status.readers) == (["a", "b"], ("a", "b"))
+    assert list(status.statuses) == ["a", "b"]
+    assert status.readers == ("a", "b")
 
 
 def test_slow_second_endpoint_of_a_member_is_found_by_a_check_of_all_endpoints(servers):

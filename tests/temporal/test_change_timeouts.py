@@ -12,7 +12,8 @@ async def test_start_timeout_rolls_back(make_scenario):
     """The timeout counts from the add."""
     scenario = make_scenario(3, start_timeout="15s")
     code, outcome = await failure(await scenario.join())
-    assert (code, outcome.outcome) == ("StartTimeout", "rolled-back")
+    assert code == "StartTimeout"
+    assert outcome.outcome == "rolled-back"
     assert "did not start within start_timeout (15s)" in outcome.reason
     assert scenario.applied == ["add", "remove"]
 
@@ -22,9 +23,11 @@ async def test_change_timeout_rolls_back(make_scenario):
     scenario = make_scenario(3, change_timeout="3s")
     scenario.cluster.on_added = lambda member: setattr(member, "name", "etcd-9")
     code, outcome = await failure(await scenario.join())
-    assert (code, outcome.outcome) == ("ChangeTimeout", "rolled-back")
+    assert code == "ChangeTimeout"
+    assert outcome.outcome == "rolled-back"
     assert "exceeded change_timeout (the learner is unresponsive" in outcome.reason
-    assert (outcome.hint.startswith(DELETE_DATA), outcome.hint.endswith(f"{url('etcd-9')}`")) == (True, True), outcome
+    assert outcome.hint.startswith(DELETE_DATA), outcome
+    assert outcome.hint.endswith(f"{url('etcd-9')}`"), outcome
     assert 3 <= outcome.seconds["total"] < 30
     assert scenario.applied == ["add", "remove"]
 
@@ -34,7 +37,9 @@ async def test_change_timeout_counts_while_a_foreign_learner_holds_the_slot(make
     scenario = make_scenario(3, change_timeout="3s")
     scenario.cluster.add_learner((url("foreign"),))
     code, outcome = await failure(await scenario.join())
-    assert (code, outcome.outcome, scenario.applied) == ("ChangeTimeout", "failed", ["add"])
+    assert code == "ChangeTimeout"
+    assert outcome.outcome == "failed"
+    assert scenario.applied == ["add"]
     assert "data directory" not in outcome.hint
 
 
@@ -48,7 +53,8 @@ async def test_stall_timeout_rolls_back(make_scenario):
 
     scenario.cluster.on_added = on_added
     code, outcome = await failure(await scenario.join())
-    assert (code, outcome.outcome) == ("StallTimeout", "rolled-back")
+    assert code == "StallTimeout"
+    assert outcome.outcome == "rolled-back"
     assert "no progress for" in outcome.reason
     assert outcome.hint.startswith(DELETE_DATA)
     assert scenario.applied == ["add", "remove"]
@@ -66,7 +72,8 @@ async def test_stall_timeout_covers_disconnected_peers(make_scenario):
 
     scenario.cluster.on_added = on_added
     code, outcome = await failure(await scenario.join())
-    assert (code, outcome.outcome) == ("StallTimeout", "rolled-back")
+    assert code == "StallTimeout"
+    assert outcome.outcome == "rolled-back"
     assert "etcd-9 cannot reach each other (open port 2380 between" in outcome.reason
     assert scenario.applied == ["add", "remove"]
 
@@ -75,7 +82,9 @@ async def test_foreign_learner_timeout_names_the_learner_and_leaves_it(make_scen
     scenario = make_scenario(3, foreign_learner_timeout="15s")
     scenario.cluster.add_learner((url("foreign"),))
     code, outcome = await failure(await scenario.join())
-    assert (code, outcome.outcome, scenario.applied) == ("ForeignLearnerTimeout", "failed", ["add"])
+    assert code == "ForeignLearnerTimeout"
+    assert outcome.outcome == "failed"
+    assert scenario.applied == ["add"]
     assert url("foreign") in outcome.reason
     assert f"remove it with `memberflow remove {scenario.name} {scenario.added().id}`" in outcome.reason
 
@@ -85,4 +94,5 @@ async def test_exec_is_not_told_to_delete_the_data_that_it_renames_itself(make_s
     scenario = make_scenario(3, start_timeout="15s")
     request = JoinRequest(cluster=scenario.name, name="etcd-9", peer_urls=(url("etcd-9"),), from_exec=True)
     _, outcome = await failure(await scenario.start(request))
-    assert (outcome.outcome, "delete its data" in outcome.hint) == ("rolled-back", False), outcome
+    assert outcome.outcome == "rolled-back", outcome
+    assert "delete its data" not in outcome.hint, outcome

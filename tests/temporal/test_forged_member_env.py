@@ -108,7 +108,8 @@ async def test_member_env_with_shell_command_is_rejected(run_against_forger, tmp
         for output_args in ([], ["-o", "flags"], ["--json"])
     ]
     for result in (join, *env_results):
-        assert (result.code, "(initial_cluster: " in result.stderr) == (1, True), result
+        assert result.code == 1, result
+        assert "(initial_cluster: " in result.stderr, result
     assert [result.stdout for result in (join, *env_results[:2])] == ["", "", ""]
     assert env_results[2].json.keys() == {"error", "hint", "code", "reason_code"}
     assert list(tmp_path.iterdir()) == []
@@ -125,7 +126,9 @@ async def test_forged_flag_or_member_id_is_rejected(run_against_forger, monkeypa
     cluster = f"c-{uuid4()}"
     await run_against_forger("join", cluster, "etcd-4", "--peer-url", url("etcd-4"), "--no-wait")
     result = await run_against_forger("env", cluster, "etcd-4", "-o", "flags")
-    assert (result.code, result.stdout, "response is invalid" in result.stderr) == (1, "", True), result
+    assert result.code == 1, result
+    assert result.stdout == "", result
+    assert "response is invalid" in result.stderr, result
 
 
 def test_forged_urls_are_sanitized():

@@ -141,7 +141,9 @@ async def test_new_member_replaces_only_one_old_member(make_scenario):
     scenario.auto_start_learner()
     assert (await (await scenario.replace("etcd-3")).result()).outcome == "replaced"
     code, outcome = await failure(await scenario.replace("etcd-2"))
-    assert (code, outcome.outcome, scenario.applied) == ("TooFewVoters", "refused", ["add", "promote", "remove"])
+    assert code == "TooFewVoters"
+    assert outcome.outcome == "refused"
+    assert scenario.applied == ["add", "promote", "remove"]
 
 
 async def test_partial_replacement_without_history_needs_ignore_missing(make_scenario):
@@ -150,7 +152,9 @@ async def test_partial_replacement_without_history_needs_ignore_missing(make_sce
     learner = scenario.cluster.add_learner((url("etcd-9"),))
     scenario.cluster.start(learner.id, "etcd-9")
     code, outcome = await failure(await scenario.replace("etcd-7"))
-    assert (code, "--ignore-missing" in (outcome.hint or ""), scenario.applied) == ("MemberNotFound", True, ["add"])
+    assert code == "MemberNotFound"
+    assert "--ignore-missing" in (outcome.hint or "")
+    assert scenario.applied == ["add"]
     fields = {"cluster": scenario.name, "old": "etcd-7", "name": "etcd-9", "peer_urls": (url("etcd-9"),)}
     assert (await (await scenario.start(ReplaceRequest(**fields, ignore_missing=True))).result()).outcome == "promoted"
     assert scenario.applied == ["add", "promote"]

@@ -70,4 +70,5 @@ async def test_change_in_unknown_stage_can_be_followed(temporal, settings):
     await join.query("progress")  # waits for the first workflow task
     status = await read_change_status(temporal, join)
     await join.terminate()
-    assert (status.view.stage, status.waiting_for) == ("unknown", "the cache")
+    assert status.view.stage == "unknown"
+    assert status.waiting_for == "the cache"

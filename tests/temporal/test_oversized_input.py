@@ -40,7 +40,8 @@ async def test_forged_progress_signal_is_only_displayed(make_scenario, progress)
     assert scenario.applied == ["add"]
     scenario.cluster.start(scenario.added().id, "etcd-9")
     outcome = await asyncio.wait_for(join.result(), 60)
-    assert (outcome.outcome, scenario.applied) == ("promoted", ["add", "promote"])
+    assert outcome.outcome == "promoted"
+    assert scenario.applied == ["add", "promote"]
 
 
 @pytest.mark.parametrize("reason", ["nearly there", "x" * 1_900_000], ids=["short", "long"])
@@ -51,7 +52,9 @@ async def test_forged_progress_signal_does_not_extend_start_timeout(make_scenari
     await wait_for_stage(join, "sync")
     await join.signal("note_progress", {"reason": reason, "phase": "replicating", "percent": 99.0})
     code, outcome = await asyncio.wait_for(failure(join), 60)
-    assert (code, outcome.outcome, scenario.applied) == ("StartTimeout", "rolled-back", ["add", "remove"])
+    assert code == "StartTimeout"
+    assert outcome.outcome == "rolled-back"
+    assert scenario.applied == ["add", "remove"]
     assert len(outcome.reason) < 2000
 
 
@@ -68,4 +71,5 @@ async def test_start_timeout_does_not_limit_the_sync(make_scenario):
     assert scenario.applied == ["add"]
     synced.set()
     outcome = await asyncio.wait_for(join.result(), 60)
-    assert (outcome.outcome, scenario.applied) == ("promoted", ["add", "promote"])
+    assert outcome.outcome == "promoted"
+    assert scenario.applied == ["add", "promote"]

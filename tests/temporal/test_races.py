@@ -49,7 +49,8 @@ async def test_quorum_loss_after_the_promotion_leaves_it_unverified(make_scenari
     after_status_check(scenario, kill_second_voter)
     join = await scenario.join()
     outcome = await join.result()
-    assert (outcome.outcome, outcome.verified) == ("promoted", False)
+    assert outcome.outcome == "promoted"
+    assert outcome.verified is False
     assert Code.NOT_VERIFIED in outcome.warning_codes
     assert any("could not be verified (status check failed" in warning for warning in outcome.warnings)
 
@@ -98,13 +99,16 @@ async def test_cancel_fails_without_permission_to_remove_the_learner(make_scenar
     original_remove, scenario.etcd.remove = scenario.etcd.remove, remove
     await join.cancel()
     code, outcome = await failure(join)
-    assert (code, outcome.outcome) == ("PermissionDenied", "failed")
+    assert code == "PermissionDenied"
+    assert outcome.outcome == "failed"
     assert "the rollback failed" in outcome.reason
-    assert (scenario.applied, scenario.added().name) == (["add"], "")
+    assert scenario.applied == ["add"]
+    assert scenario.added().name == ""
     scenario.etcd.remove = original_remove
     scenario.cluster.start(scenario.added().id, "etcd-9")
     outcome = await (await scenario.join()).result()
-    assert (outcome.outcome, scenario.applied) == ("promoted", ["add", "promote"])
+    assert outcome.outcome == "promoted"
+    assert scenario.applied == ["add", "promote"]
 
 
 @pytest.mark.parametrize("kind", AUTH_ERRORS)
@@ -117,7 +121,9 @@ async def test_auth_error_is_not_retried(make_scenario, kind):
 
     scenario.etcd.add_learner = add
     code, outcome = await failure(await scenario.join())
-    assert (code, outcome.outcome, outcome.attempts) == (kind.name, "failed", {"add": 1})
+    assert code == kind.name
+    assert outcome.outcome == "failed"
+    assert outcome.attempts == {"add": 1}
 
 
 async def test_insufficient_credentials_refuse_only_a_change_that_must_mutate(make_scenario):
@@ -129,7 +135,9 @@ async def test_insufficient_credentials_refuse_only_a_change_that_must_mutate(ma
 
     scenario.etcd.check_access = refuse
     code, outcome = await failure(await scenario.join())
-    assert (code, outcome.outcome, scenario.applied) == ("PermissionDenied", "refused", [])
+    assert code == "PermissionDenied"
+    assert outcome.outcome == "refused"
+    assert scenario.applied == []
     outcome = await (await scenario.join("etcd-3")).result()
     assert outcome.outcome == "already-voter"
 
@@ -145,7 +153,8 @@ async def test_learner_from_an_in_doubt_add_belongs_to_the_change(make_scenario)
     assert Code.DONE_BY_OTHERS not in [warning.code for warning in (await view(join)).warnings]
     await join.cancel()
     await assert_cancelled(join)
-    assert (scenario.applied, len(scenario.cluster.members)) == (["add", "remove"], 3)
+    assert scenario.applied == ["add", "remove"]
+    assert len(scenario.cluster.members) == 3
 
 
 def failing_in_activity(name, check_status):
@@ -184,7 +193,8 @@ async def test_learner_orphaned_while_the_lock_was_released_is_foreign(make_scen
     assert (
         await (await scenario.start(RemoveRequest(cluster=scenario.name, member=learner_id))).result()
     ).outcome == "removed"
-    assert ((await join.result()).outcome, scenario.applied) == ("promoted", ["add", "remove", "add", "promote"])
+    assert (await join.result()).outcome == "promoted"
+    assert scenario.applied == ["add", "remove", "add", "promote"]
 
 
 async def test_learner_with_an_updated_peer_url_is_still_rolled_back(make_scenario):
@@ -208,7 +218,9 @@ async def test_replacement_repeats_its_preflight_after_queuing(make_scenario):
     scenario.cluster.start(scenario.added().id, "etcd-9")
     assert (await ahead.result()).outcome == "promoted"
     code, outcome = await failure(replacement)
-    assert (code, outcome.outcome, scenario.applied) == ("NameConflict", "refused", ["add", "promote"])
+    assert code == "NameConflict"
+    assert outcome.outcome == "refused"
+    assert scenario.applied == ["add", "promote"]
 
 
 async def test_replacement_resumes_after_a_run_that_did_nothing(make_scenario):
@@ -224,7 +236,8 @@ async def test_replacement_resumes_after_a_run_that_did_nothing(make_scenario):
     assert (await failure(await scenario.replace("etcd-2")))[0] == "InvalidConfiguration"
     scenario.etcd._faults, scenario.etcd.check_status = (), check_status
     outcome = await (await scenario.replace("etcd-2")).result()
-    assert (outcome.outcome, scenario.applied) == ("replaced", ["add", "promote", "remove"])
+    assert outcome.outcome == "replaced"
+    assert scenario.applied == ["add", "promote", "remove"]
 
 
 async def test_member_removed_while_its_removal_is_queued(make_scenario):

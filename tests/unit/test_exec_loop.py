@@ -121,7 +121,8 @@ async def test_a_persons_cancellation_is_final_until_a_restart(machine, capfd, w
     await machine.run(1 + was_seen_open)
     machine.end("cancelled")
     await machine.run(400)
-    assert (len(machine.submitted), capfd.readouterr().err.count("(Cancelled)")) == (1, 1)
+    assert len(machine.submitted) == 1
+    assert capfd.readouterr().err.count("(Cancelled)") == 1
     machine.restart()
     await machine.run()
     assert len(machine.submitted) == 2
@@ -189,7 +190,8 @@ async def test_a_learner_that_lost_its_log_repeats_the_same_request(machine):
     await machine.run(16)
     machine.status = cluster()
     await machine.run()
-    assert (machine.cancellations, machine.submitted) == (1, [request])
+    assert machine.cancellations == 1
+    assert machine.submitted == [request]
 
 
 @pytest.mark.parametrize(("is_own", "error", "cancellations"), [(True, None, 1), (False, None, 0), (True, OUTAGE, 0)])
@@ -211,7 +213,8 @@ async def test_a_crash_loop_causes_no_loop_of_joins(machine, capfd):
     for status in (DOWN, cluster()) * 12:
         machine.status = status
         await machine.run(5)
-    assert (len(machine.submitted), machine.cancellations) == (1, 1)
+    assert len(machine.submitted) == 1
+    assert machine.cancellations == 1
     assert capfd.readouterr().err.count("`memberflow retire prod etcd-3`") == 1
     machine.status = machine.status.without("3")
     await machine.run()

@@ -62,13 +62,15 @@ def test_invalid_outcome_is_reported_as_command_error():
     """It must not crash the client, and its value is shown."""
     with pytest.raises(CommandError) as caught:
         parse_response(Outcome, {"cluster": "prod", "outcome": "moved"})
-    assert (caught.value.code, "moved" in caught.value.message) == (FAILED, True)
+    assert caught.value.code == FAILED
+    assert "moved" in caught.value.message
 
 
 @pytest.mark.parametrize(("number", "expected"), [(1, "running"), (8, "paused"), (99, "status 99")])
 def test_unknown_workflow_status_counts_as_open(number, expected):
     run = Run(WorkflowExecutionInfo(status=number))
-    assert (run.status, run.is_open) == (expected, True)
+    assert run.status == expected
+    assert run.is_open is True
 
 
 # ---- Following ----
@@ -94,4 +96,5 @@ def test_unwritable_env_file_is_rejected_up_front(tmp_path):
     """It would be too late once the learner has been added."""
     with pytest.raises(CommandError) as caught:
         MemberEnvWriter({"a": tmp_path / "none" / "a.env"})
-    assert (caught.value.code, "no such directory" in caught.value.message) == (USAGE, True)
+    assert caught.value.code == USAGE
+    assert "no such directory" in caught.value.message

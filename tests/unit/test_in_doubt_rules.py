@@ -100,14 +100,16 @@ def test_waits_for_unresponsive_recipient():
     """Once thawed, the recipient forwards the request before it counts as drained."""
     etcd, recipient = freeze_leader_with_pending_add((1.5, lambda cluster: cluster.revive(recipient)))
     remaining, heartbeats = run_wait(etcd)
-    assert (remaining, [method for method, _ in etcd.cluster.applied]) == ([], ["add"])
+    assert remaining == []
+    assert [method for method, _ in etcd.cluster.applied] == ["add"]
     assert any(f"etcd-1 ({recipient})" in heartbeat for heartbeat in heartbeats)
 
 
 def test_responsive_recipients_are_observed_for_drain_period():
     """One more entry is committed afterward."""
     etcd = ScriptedEtcd([])
-    assert (run_wait(etcd)[0], etcd.commits) == ([], 1)
+    assert run_wait(etcd)[0] == []
+    assert etcd.commits == 1
     assert etcd.now >= DRAIN_PERIOD
 
 

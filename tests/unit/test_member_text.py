@@ -59,7 +59,10 @@ def test_valid_text_is_unchanged_and_invalid_text_stays_invalid(text):
 )
 def test_error_text_is_one_short_line_without_a_command(message):
     text = message()
-    assert ("m3;touch" in text, text.isprintable(), "`" in text, len(text) < 1000) == (True, True, False, True)
+    assert "m3;touch" in text
+    assert text.isprintable()
+    assert "`" not in text
+    assert len(text) < 1000
 
 
 def test_member_with_an_unusual_name_can_be_selected_by_it():

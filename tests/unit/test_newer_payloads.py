@@ -129,5 +129,6 @@ def test_member_env_never_bootstraps_a_cluster():
 def test_unknown_outcome_is_not_a_success():
     fields = {"cluster": "prod", "member": "n", "workflow_id": "memberflow:prod:join:n", "run_id": "r"}
     outcome = parse_response(Outcome, {**fields, "outcome": NEWER})
-    assert (outcome.outcome, exit_code(outcome)) == ("unknown", FAILED)
+    assert outcome.outcome == "unknown"
+    assert exit_code(outcome) == FAILED
     assert "use the same version as the workers" in format_outcome(outcome)

@@ -56,7 +56,8 @@ def test_preflight_reports(code, status, request_, facts):
 
 def test_running_member_is_refused_as_not_down_before_anything_is_predicted():
     checks = preflight_checks(cluster(), replace(REPLACE, only_if_down=True), Policy())
-    assert (checks[-1].name, checks[-1].verdict.code) == ("old member", Failure.MEMBER_NOT_DOWN)
+    assert checks[-1].name == "old member"
+    assert checks[-1].verdict.code == Failure.MEMBER_NOT_DOWN
 
 
 def test_preflight_reports_the_failure_tolerance():

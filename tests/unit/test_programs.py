@@ -181,7 +181,8 @@ def test_unusable_configured_path_is_an_error(sources, monkeypatch):
     sources.executable(sources.cached)
     monkeypatch.setenv(sources.program.variable, "/nowhere")
     error = sources.error()
-    assert (error.code, error.message) == (USAGE, f"{sources.program.variable}: /nowhere does not exist")
+    assert error.code == USAGE
+    assert error.message == f"{sources.program.variable}: /nowhere does not exist"
 
 
 @pytest.mark.parametrize(
@@ -262,7 +263,8 @@ def test_archive_with_wrong_digest_is_rejected(online):
     online.change_release(archives=pinned)
     message = online.error().message
     assert any(f"has the SHA-256 {published[s][1]}, not the pinned {pinned[s][1]}" in message for s in pinned)
-    assert (online.cache_contents(), log.exists()) == ([], False)
+    assert online.cache_contents() == []
+    assert not log.exists()
 
 
 def test_archive_without_the_program_is_rejected(online):
@@ -303,7 +305,9 @@ def test_conda_package_is_installed_once(sources, installer):
     """The version is pinned, no other channel is used, and only the executable is kept."""
     log = sources.installer(installer)
     path = sources.find()
-    assert (sources.find(), sources.cache_contents(), path.is_symlink()) == (path, [path], False)
+    assert sources.find() == path
+    assert sources.cache_contents() == [path]
+    assert not path.is_symlink()
     [arguments] = log.read_text().splitlines()
     assert arguments.endswith("--override-channels --channel conda-forge temporalio-cli==1.7.0")
     assert [message.split()[0] for message in sources.messages] == ["Downloading", "Cannot", "Installing"]
@@ -340,10 +344,13 @@ def test_build_removes_go_caches(sources):
 def test_error_lists_every_source_in_order(sources):
     error = sources.error()
     first, *tried = error.message.splitlines()
-    assert (error.code, first.startswith(f"cannot find a usable {sources.program.title}.")) == (UNAVAILABLE, True)
+    assert error.code == UNAVAILABLE
+    assert first.startswith(f"cannot find a usable {sources.program.title}.")
     labels = [*dict.fromkeys(line.removeprefix("  - ").split(":")[0] for line in tried)]
     assert labels == ["PATH", "cache", "release archive", {"etcd": "go build", "temporal": "conda-forge"}[sources.name]]
-    assert ("refused" in tried[-2], "on PATH" in tried[-1], "on PATH" in error.hint) == (True, True, True)
+    assert "refused" in tried[-2]
+    assert "on PATH" in tried[-1]
+    assert "on PATH" in error.hint
 
 
 def test_release_and_go_module_pin_same_etcd():

@@ -111,7 +111,9 @@ def test_wait_continues_from_recorded_heartbeat(heartbeat):
     environment.info = replace(environment.info, heartbeat_details=[details])
     progress = environment.run(_progress_from_last_attempt)
     assert progress is not None
-    assert (progress.elapsed, progress.idle, progress.code) == (details["elapsed"], details["idle"], details["code"])
+    assert progress.elapsed == details["elapsed"]
+    assert progress.idle == details["idle"]
+    assert progress.code == details["code"]
     assert_keeps_every_key(type(progress), json.dumps(details))
 
 
@@ -124,7 +126,8 @@ def test_recorded_heartbeat_of_a_mutation_shows_its_request_as_in_doubt(heartbea
         "", type=exceptions.TimeoutType.HEARTBEAT, last_heartbeat_details=heartbeat["details"]
     )
     result = infer_mutation_result(error)
-    assert (result.applied, result.sent_to) == ("maybe", heartbeat["details"][1])
+    assert result.applied == "maybe"
+    assert result.sent_to == heartbeat["details"][1]
 
 
 def test_heartbeats_cover_every_wait_and_mutation():

@@ -68,7 +68,8 @@ def test_only_a_substitute_for_the_users_command_keeps_its_options(typed, given,
 def test_force_is_not_carried_over_to_another_old_member(typed):
     typed(f"replace p etcd-3 m --peer-url {URL} --force")
     other, same = (f"`memberflow replace p {old} m --peer-url {URL}`" for old in ("2", "etcd-3"))
-    assert ("--force" in keep_options(other), "--force" in keep_options(same)) == (False, True)
+    assert "--force" not in keep_options(other)
+    assert "--force" in keep_options(same)
 
 
 def test_text_and_json_hints_keep_options_and_fill_in_the_peer_url(typed, capsys):

@@ -29,4 +29,5 @@ def warning(status: dict[str, Any], code: str) -> dict[str, str]:
 
 
 def assert_refused(result, failure: Failure) -> None:
-    assert (result.code, failure in result.stdout) == (5, True), result
+    assert result.code == 5, result
+    assert failure in result.stdout, result
