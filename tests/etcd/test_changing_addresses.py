@@ -5,7 +5,7 @@ from __future__ import annotations
 import subprocess
 import sys
 import time
-from contextlib import ExitStack, closing
+from contextlib import ExitStack, closing, suppress
 
 import pytest
 from stub_members import stub_voter
@@ -18,6 +18,7 @@ from memberflow.local.processes import free_port
 from memberflow.membership.etcd import ConnectionConfig
 from memberflow.membership.reasons.errors import ClusterUnreachable, WrongCluster
 from support.faults.latency import Latency
+from support.harness.command import eventually
 from support.harness.member import Member
 from support.harness.mount_namespace import unshare_mount
 
@@ -83,9 +84,8 @@ def test_first_status_check_after_restart_succeeds(etcd_binary, tmp_path, addres
 @pytest.mark.parametrize(
     ("cluster_id", "error"), [(0xC0FFEE, ClusterUnreachable), (0xBAD, WrongCluster)], ids=["stalled", "other cluster"]
 )
-def test_failed_status_check_reconnects_to_the_address_of_a_load_balancer(monkeypatch, cluster_id, error):
+def test_failed_status_check_reconnects_to_the_address_of_a_load_balancer(cluster_id, error):
     """The connection to the first backend stays open, and the client knows no other URL yet."""
-    monkeypatch.setattr("memberflow.etcd.rpc.MIN_CONNECTION_AGE", 0)
     useless = stub_voter(cluster_id, 0xA, MemberList="etcdserver: request timed out")
     healthy = stub_voter(0xC0FFEE, 0xB)
     with closing(Latency(host_and_port(useless.url)[1])) as balancer, closing(useless), closing(healthy):
@@ -93,4 +93,9 @@ def test_failed_status_check_reconnects_to_the_address_of_a_load_balancer(monkey
         with pytest.raises(error):
             etcd.check_status()
         balancer.upstream = host_and_port(healthy.url)[1]
-        assert etcd.check_status().readers == ("b",)
+
+        def try_check_status():
+            with suppress(error):  # a connection is kept until it is MIN_CONNECTION_AGE old
+                return etcd.check_status()
+
+        assert eventually(try_check_status, "a connection to the other backend", 10).readers == ("b",)
