@@ -21,7 +21,7 @@ from stub_members import client, try_check_status
 
 from memberflow.etcd.certificates import is_rejected_as_expired
 from memberflow.etcd.connection import verified_get
-from memberflow.etcd.rpc import MIN_CONNECTION_AGE
+from memberflow.etcd.connection_pool import MIN_CONNECTION_AGE
 from memberflow.etcd.verification import matching_name
 from memberflow.membership.etcd import ConnectionConfig
 from memberflow.membership.reasons.errors import ClusterUnreachable

@@ -12,7 +12,7 @@ from stub_members import stub_voter
 
 from memberflow.etcd.client import EtcdClient
 from memberflow.etcd.connection import host_and_port
-from memberflow.etcd.rpc import MIN_CONNECTION_AGE
+from memberflow.etcd.connection_pool import MIN_CONNECTION_AGE
 from memberflow.local.etcd_cluster import bootstrap
 from memberflow.local.processes import free_port
 from memberflow.membership.etcd import ConnectionConfig

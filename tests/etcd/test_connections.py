@@ -6,7 +6,7 @@ from pathlib import Path
 
 from stub_members import client
 
-from memberflow.etcd import connection, http_client, rpc
+from memberflow.etcd import connection, connection_pool, http_client
 from memberflow.etcd.client import EtcdClient
 from memberflow.membership.etcd import ConnectionConfig
 from support.harness.command import eventually
@@ -25,7 +25,7 @@ def test_idle_connection_is_closed(single, monkeypatch):
     options = {**dict(connection._OPTIONS), "grpc.client_idle_timeout_ms": 3000}
     monkeypatch.setattr(connection, "_OPTIONS", tuple(options.items()))
     monkeypatch.setattr(http_client, "KEEPALIVE_TIMEOUT", 3)
-    monkeypatch.setattr(rpc, "IDLE_TIMEOUT", 3)
+    monkeypatch.setattr(connection_pool, "IDLE_TIMEOUT", 3)
     with client(single.client_url) as etcd:
         for _ in range(3):
             assert etcd.check_status().progress

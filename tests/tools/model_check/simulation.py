@@ -12,6 +12,7 @@ from math import inf
 from typing import Any
 
 from memberflow.etcd.client import EtcdClient, SharedState
+from memberflow.etcd.connection_pool import ConnectionPool
 from memberflow.etcd.rpc import Page, Responses
 from memberflow.etcd.scheduler import Scheduler
 from memberflow.etcd.stubs import rpc_pb2
@@ -67,6 +68,7 @@ class VirtualScheduler(Scheduler):
 class Simulation:
     """Stands in for `RpcClient`. `event` happens during the worker's request number `at`, counted from 1."""
 
+    connections = ConnectionPool(ConnectionConfig(()))
     token = None
 
     def __init__(self, world: World, event: Event | None = None, at: int = 0) -> None:
@@ -103,12 +105,6 @@ class Simulation:
         if isinstance(body, Kind):
             return Page(timed_out=body is Kind.DeadlineExceeded)
         return Page(body.encode(), "Thu, 01 Jan 2026 00:00:00 GMT")
-
-    def reconnect(self, urls: Iterable[str]) -> list[str]:
-        return []
-
-    def resolve_again(self, urls: Iterable[str]) -> list[str]:
-        return []
 
     def accepts_connections(self, url: str, timeout: float) -> bool:
         member = member_at(url)
