@@ -5,8 +5,10 @@ from __future__ import annotations
 from collections.abc import Collection
 from functools import partial
 
+from memberflow.etcd.auth import Issuers, Token
+from memberflow.etcd.errors import Responses
 from memberflow.etcd.parsing import hex_id
-from memberflow.etcd.rpc import Issuers, Responses, RpcClient, Token
+from memberflow.etcd.rpc import RpcClient
 from memberflow.etcd.scheduler import Scheduler
 from memberflow.etcd.stubs import rpc_pb2
 from memberflow.membership.etcd import ConnectionConfig
@@ -86,7 +88,7 @@ def identify_endpoints(access: ConnectionConfig, scheduler: Scheduler) -> dict[s
 def _read_cluster_id(access: ConnectionConfig, url: str, token: Token | None) -> str | MemberflowError:
     """Ask an endpoint for its cluster ID on a new connection. Without `token`, log in there if a user is configured."""
     rpc = RpcClient(access)
-    rpc.token = token
+    rpc.auth.token = token
     issuers = Issuers([] if token else [url])
     response = rpc.read([url], "Status", rpc_pb2.StatusRequest(), IDENTIFY_TIMEOUT, issuers)[url]
     if isinstance(response, MemberflowError):

@@ -11,9 +11,11 @@ from collections.abc import Callable, Iterable
 from math import inf
 from typing import Any
 
+from memberflow.etcd.auth import Authenticator
 from memberflow.etcd.client import EtcdClient, SharedState
 from memberflow.etcd.connection_pool import ConnectionPool
-from memberflow.etcd.rpc import Page, Responses
+from memberflow.etcd.errors import Responses
+from memberflow.etcd.rpc import Page
 from memberflow.etcd.scheduler import Scheduler
 from memberflow.etcd.stubs import rpc_pb2
 from memberflow.membership.etcd import ConnectionConfig
@@ -69,7 +71,7 @@ class Simulation:
     """Stands in for `RpcClient`. `event` happens during the worker's request number `at`, counted from 1."""
 
     connections = ConnectionPool(ConnectionConfig(()))
-    token = None
+    auth = Authenticator(ConnectionConfig(()), connections)
 
     def __init__(self, world: World, event: Event | None = None, at: int = 0) -> None:
         self.world, self._event, self._at = world, event, at
