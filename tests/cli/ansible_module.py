@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import importlib.util
 import sys
-from pathlib import Path
 from unittest.mock import Mock
 
 import pytest
 
-MODULE = Path(__file__).parents[2] / "deploy/provisioning/ansible/plugins/modules/member.py"
+from support.repository import ROOT
+
+MODULE = ROOT / "deploy/provisioning/ansible/plugins/modules/member.py"
 
 
 def run_ansible_module(harness, monkeypatch, **params):

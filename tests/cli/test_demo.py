@@ -21,8 +21,8 @@ from memberflow.local.processes import clean_environment
 from memberflow.local.programs import PROGRAMS, find_program
 from support.harness.core import Command, eventually
 from support.harness.etcd_tools import skip_unavailable
+from support.repository import ROOT
 
-ROOT = Path(__file__).parents[2]
 # Seconds within which an interrupted demo must exit, since a user is waiting for the prompt.
 EXIT_TIMEOUT = 20
 # The demo talks only to this machine, so it must ignore a proxy even if loopback is not exempt.

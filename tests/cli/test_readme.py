@@ -4,15 +4,14 @@ from __future__ import annotations
 
 import re
 import shlex
-from pathlib import Path
 
 import pytest
 from machine import Machine
 
 from support.harness.core import eventually
 from support.harness.secure_cluster import SecureCluster
+from support.repository import ROOT
 
-ROOT = Path(__file__).parents[2]
 PAGES = "".join((ROOT / page).read_text() for page in ("README.md", "docs/clients.md", "docs/maintenance.md"))
 DEV_SERVER_NOTICE = "Starting a local Temporal dev server and a worker. They stop when idle."
 # The lines of a transcript that go to stderr. All others go to stdout.

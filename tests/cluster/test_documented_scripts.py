@@ -6,14 +6,14 @@ import re
 import subprocess
 import sys
 import time
-from pathlib import Path
 
 from memberflow.etcd.stubs import rpc_pb2
 from memberflow.membership.reasons.codes import Code
 from support.harness.core import eventually, follower
 from support.harness.relay import Fault
+from support.repository import ROOT
 
-DOCS = Path(__file__).parents[2] / "docs"
+DOCS = ROOT / "docs"
 # Each program sends its command line to the test, and exits with the code that the test replies.
 STUBS = "".join(
     f'{name}() {{ echo {name} "$@"; read -r code; return "$code"; }}\n' for name in ("memberflow", "ssh", "kubectl")

@@ -5,15 +5,14 @@ from __future__ import annotations
 import ast
 import re
 import subprocess
-from pathlib import Path
 
 import pytest
 
 from memberflow.membership.diagnosis.wording import save_snapshot_command
 from support.harness.etcd_tools import etcdctl_shell
 from support.harness.secure_cluster import PASSWORD, SecureCluster
+from support.repository import ROOT
 
-ROOT = Path(__file__).parents[2]
 # A command in a code span, at the start of a line or in `$(...)`. One that `kubectl exec` runs has the pod's variables.
 COMMAND = re.compile(r"(?:`|^ *|\$\()((?:ETCDCTL_\w+=\S+ )*etcdctl [-a-z][^`|\n]*)", re.MULTILINE)
 # These only name a subcommand, and are not meant to be run.

@@ -7,7 +7,6 @@ import shlex
 import socket
 import subprocess
 from datetime import UTC, datetime, timedelta
-from pathlib import Path
 
 import trustme
 
@@ -21,8 +20,9 @@ from support.faults.crashes import restart_worker
 from support.harness.core import eventually, follower
 from support.harness.etcd_tools import tool
 from support.harness.relay import Fault
+from support.repository import ROOT
 
-PAGE = (Path(__file__).parents[2] / "docs" / "maintenance.md").read_text()
+PAGE = (ROOT / "docs" / "maintenance.md").read_text()
 # The two commands of "Change the peer URLs".
 GATE, MEMBER_UPDATE = re.findall(r"^   ```sh\n   (.+)\n", PAGE, re.MULTILINE)
 # The members of these clusters have only just started.

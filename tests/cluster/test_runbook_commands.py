@@ -21,8 +21,9 @@ from support.faults.join_faults import add_manually
 from support.harness.auth import PASSWORD, credentials, enable_auth
 from support.harness.core import Cluster, CommandResult, assert_exits_cleanly, eventually, follower
 from support.harness.etcd_tools import etcdctl_shell
+from support.repository import ROOT
 
-PAGE = (Path(__file__).parents[2] / "docs" / "runbook.md").read_text()
+PAGE = (ROOT / "docs" / "runbook.md").read_text()
 (SECTION,) = re.findall(r"^## Error messages from etcd and kubeadm\n(.*?)^## ", PAGE, re.MULTILINE | re.DOTALL)
 COMMANDS = {command for row in SECTION.splitlines() for command in re.findall(r"`memberflow (\w+ prod[^`]*)`", row)}
 

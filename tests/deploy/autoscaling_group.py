@@ -25,7 +25,7 @@ from container_network import ContainerNetwork
 from docker import DockerClient
 from docker.errors import APIError
 from docker.models.containers import Container
-from provisioning import EXAMPLES, ROOT, run
+from provisioning import EXAMPLES, run
 
 from memberflow.etcd.connection import etcd3
 from memberflow.etcd.stubs import rpc_pb2
@@ -33,6 +33,7 @@ from memberflow.local.processes import ChildProcess, clean_environment
 from support.faults.disks import held_syscalls
 from support.harness.command import CommandResult, eventually
 from support.harness.containers import build_etcd, checkout_container_settings, temporal_container_settings
+from support.repository import ROOT
 
 PAGE = (ROOT / "docs" / "autoscaling.md").read_text()
 CLUSTERS_FILE = textwrap.dedent(re.search(r"```toml\n(.*?) *```", PAGE, re.DOTALL)[1])

@@ -10,10 +10,11 @@ import textwrap
 from pathlib import Path
 from uuid import uuid4
 
-from provisioning import ROOT, run
+from provisioning import run
 
 from support.harness.command import CommandResult
 from support.harness.etcd_tools import skip_unavailable
+from support.repository import ROOT
 
 MIRROR = "http://deb.debian.org/debian"
 #: Debian 12 and 13.

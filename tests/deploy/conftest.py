@@ -13,12 +13,13 @@ import pytest
 from bare_debian import PROXY, SUITES, BareDebian, copy_repository
 from docker import DockerClient
 from prometheus_server import find_prometheus
-from provisioning import ROOT, Host, Tools, run, uv
+from provisioning import Host, Tools, run, uv
 
 from memberflow.local.processes import free_port
 from memberflow.settings import quiet_runtime
 from support.harness.dev_server import DevServer
 from support.harness.etcd_tools import skip_unavailable
+from support.repository import ROOT
 
 BUILD_TIMEOUT = 10 * 60
 BUILD_COMMAND = next(

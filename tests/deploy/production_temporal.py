@@ -15,13 +15,14 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from provisioning import ROOT, run
+from provisioning import run
 
 from memberflow.local.processes import ChildProcess, clean_environment
 from memberflow.settings import cache_dir
 from support.harness.command import eventually
 from support.harness.dev_server import temporal_cli
 from support.harness.etcd_tools import skip_unavailable
+from support.repository import ROOT
 
 SECTION = (ROOT / "docs" / "deploy.md").read_text().partition("\n## Temporal on PostgreSQL\n")[2].partition("\n## ")[0]
 ROLE, DOWNLOAD, DATABASES, SERVER, BALANCER, NAMESPACE = re.findall(

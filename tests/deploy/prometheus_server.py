@@ -11,12 +11,13 @@ from pathlib import Path
 from typing import Any
 
 import yaml
-from provisioning import ROOT, run
+from provisioning import run
 
 from memberflow.local import loopback
 from memberflow.local.processes import ChildProcess, clean_environment, free_port
 from support.harness.command import eventually
 from support.harness.etcd_tools import skip_unavailable
+from support.repository import ROOT
 
 RULES_DIRECTORY = ROOT / "deploy" / "prometheus"
 RULES = yaml.safe_load((RULES_DIRECTORY / "memberflow.rules.yaml").read_text())["groups"][0]["rules"]

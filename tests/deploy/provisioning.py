@@ -22,8 +22,8 @@ from memberflow.local.processes import clean_environment
 from support.harness.command import CommandResult
 from support.harness.core import Harness
 from support.harness.relayed_cluster import Cluster
+from support.repository import ROOT
 
-ROOT = Path(__file__).parents[2]
 EXAMPLES = ROOT / "deploy" / "provisioning"
 PAGE = (ROOT / "docs" / "provisioning.md").read_text()
 README = (ROOT / "README.md").read_text()

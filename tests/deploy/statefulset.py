@@ -14,12 +14,13 @@ import yaml
 from container_network import ContainerNetwork
 from docker import DockerClient
 from docker.models.containers import Container
-from provisioning import ROOT, run
+from provisioning import run
 
 from memberflow.etcd.connection import etcd3
 from memberflow.local.temporal_server import database_args
 from support.harness.command import CommandResult, eventually
 from support.harness.containers import temporal_container_settings
+from support.repository import ROOT
 
 PAGE = (ROOT / "docs" / "kubernetes.md").read_text()
 MANIFESTS = (ROOT / "deploy" / "kubernetes.yaml", ROOT / "deploy" / "statefulset" / "etcd.yaml")

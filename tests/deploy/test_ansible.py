@@ -12,13 +12,14 @@ from pathlib import Path
 
 import pytest
 import yaml
-from provisioning import EXAMPLES, PAGE, ROOT, documented_command, run
+from provisioning import EXAMPLES, PAGE, documented_command, run
 from rollout import OUTAGE, Rollout
 
 from support.checks.write_load import WriteLoad
 from support.faults.disks import make_leader
 from support.harness.core import LOOSE, eventually, follower
 from support.harness.etcd_tools import skip_unavailable
+from support.repository import ROOT
 
 pytestmark = pytest.mark.timeout(900)  # each playbook run starts about twenty processes
 ANSIBLE = EXAMPLES / "ansible"

@@ -10,11 +10,12 @@ import shutil
 
 import pytest
 import yaml
-from provisioning import EXAMPLES, ROOT, run
+from provisioning import EXAMPLES, run
 
 from memberflow.local.etcd_cluster import LocalMember
 from memberflow.local.processes import free_port
 from support.harness.etcd_tools import skip_unavailable
+from support.repository import ROOT
 
 USER_DATA = EXAMPLES / "cloud-init" / "user-data.yaml"
 CONFIG = yaml.safe_load(USER_DATA.read_text())

@@ -14,12 +14,13 @@ from pathlib import Path
 
 import pytest
 import yaml
-from provisioning import ROOT, run
+from provisioning import run
 
 from memberflow.local.processes import ChildProcess, clean_environment
 from support.harness.command import eventually
 from support.harness.dev_server import temporal_cli
 from support.harness.etcd_tools import skip_unavailable
+from support.repository import ROOT
 
 DEPLOY = ROOT / "deploy"
 SERVICES = yaml.safe_load((DEPLOY / "compose.yaml").read_text())["services"]

@@ -5,9 +5,8 @@ from __future__ import annotations
 import json
 import re
 
-from provisioning import ROOT
-
 from support.harness.command import eventually
+from support.repository import ROOT
 
 PAGE = (ROOT / "docs" / "reference.md").read_text()
 # Print each response on its own line.

@@ -6,10 +6,10 @@ import re
 
 import pytest
 import yaml
-from provisioning import ROOT
 
 from memberflow.local.programs import TEMPORAL
 from support.harness.dev_server import temporal_cli
+from support.repository import ROOT
 
 pytestmark = pytest.mark.timeout(20 * 60)  # the first test builds the image
 

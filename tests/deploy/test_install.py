@@ -19,7 +19,7 @@ from pathlib import Path
 import pytest
 import yaml
 from bare_debian import copy_repository
-from provisioning import PAGE, ROOT, VERSION, code_blocks, documented_command, release_notes, run, serve_directory, uv
+from provisioning import PAGE, VERSION, code_blocks, documented_command, release_notes, run, serve_directory, uv
 
 from memberflow.local.processes import free_port
 from memberflow.local.programs import PROGRAMS
@@ -28,6 +28,7 @@ from support.harness.dev_server import temporal_cli
 from support.harness.etcd_tools import require_root, skip_unavailable
 from support.harness.mount_namespace import unshare_mount
 from support.harness.secure_cluster import PASSWORD, SecureCluster
+from support.repository import ROOT
 
 TIMEOUT = 10 * 60
 SYSTEM_PATH = "/usr/local/bin:/usr/bin:/bin"

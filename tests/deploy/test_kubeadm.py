@@ -15,13 +15,14 @@ from threading import Thread
 
 import pytest
 import yaml
-from provisioning import ROOT, Host, run
+from provisioning import Host, run
 
 from memberflow.local.processes import ChildProcess
 from memberflow.settings import cache_dir
 from support.harness.command import eventually
 from support.harness.core import Harness
 from support.harness.etcd_tools import GO_MODULES
+from support.repository import ROOT
 
 # The first run builds kubeadm, which takes about ten minutes on one core.
 BUILD_TIMEOUT = 10 * 60

@@ -6,8 +6,10 @@ from copy import deepcopy
 
 import pytest
 from kubernetes_server import ApiServer, kubernetes_program
-from provisioning import ROOT, run
+from provisioning import run
 from statefulset import MANIFESTS, NAMESPACE, STATEFUL_SET, WORKERS, block_with
+
+from support.repository import ROOT
 
 DEPLOY = ROOT / "deploy"
 # The highest acceptable score from `systemd-analyze security`, out of 100. An unprotected service scores 96.

@@ -12,11 +12,11 @@ from threading import Event
 import pytest
 import yaml
 from patroni_node import REQUIREMENT, PatroniNode
-from provisioning import ROOT
 
 from support.faults.disks import make_leader
 from support.harness.core import eventually
 from support.harness.running_apply import Apply
+from support.repository import ROOT
 
 pytestmark = pytest.mark.timeout(600)
 PAGE = (ROOT / "docs" / "clients.md").read_text()

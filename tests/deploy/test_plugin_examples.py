@@ -10,12 +10,13 @@ from base64 import b64decode
 from uuid import uuid4
 
 import pytest
-from provisioning import ROOT, run
+from provisioning import run
 
 from memberflow.local.processes import free_port
 from memberflow.payloads.ids import change_id
 from support.harness.core import eventually
 from support.harness.worker_process import WorkerProcess
+from support.repository import ROOT
 
 PLUGINS = ROOT / "deploy" / "plugins"
 

@@ -7,10 +7,11 @@ import re
 import pytest
 import yaml
 from prometheus_server import PANELS, RULES, RULES_DIRECTORY, panel_query
-from provisioning import ROOT, run
+from provisioning import run
 
 from memberflow.local.processes import clean_environment
 from memberflow.membership.config.policy import Policy
+from support.repository import ROOT
 
 TESTS = yaml.safe_load((RULES_DIRECTORY / "memberflow.test.yaml").read_text())["tests"]
 EXPRESSIONS = {rule["alert"]: rule["expr"] for rule in RULES}

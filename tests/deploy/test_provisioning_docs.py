@@ -9,11 +9,12 @@ import textwrap
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
-from provisioning import PAGE, ROOT
+from provisioning import PAGE
 
 from memberflow.local.processes import free_port
 from support.harness.command import eventually
 from support.harness.secure_cluster import SecureCluster
+from support.repository import ROOT
 
 BLOCKS = re.findall(r"^```sh\n(.*?)^```", PAGE, re.MULTILINE | re.DOTALL)
 

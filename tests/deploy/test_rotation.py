@@ -11,9 +11,9 @@ from threading import Event
 
 import pytest
 from kubernetes_server import ApiServer
-from provisioning import ROOT
 
 from support.harness.core import eventually
+from support.repository import ROOT
 
 pytestmark = pytest.mark.timeout(900)  # the first run installs kube-apiserver
 PAGE = (ROOT / "docs" / "clients.md").read_text()

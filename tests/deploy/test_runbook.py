@@ -8,10 +8,10 @@ from http.server import BaseHTTPRequestHandler, HTTPServer
 from threading import Thread
 
 import pytest
-from provisioning import ROOT
 
 from support.harness.etcd_tools import tool
 from support.harness.exec import boot, logs, lose_disk, votes
+from support.repository import ROOT
 
 TIMEOUT = 10 * 60
 PAGE = (ROOT / "docs" / "runbook.md").read_text()

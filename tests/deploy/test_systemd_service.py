@@ -10,11 +10,12 @@ from uuid import uuid4
 
 import pytest
 from bare_debian import copy_repository
-from provisioning import ROOT, code_blocks, documented_command, run
+from provisioning import code_blocks, documented_command, run
 
 from memberflow.local.processes import free_port
 from support.harness.dev_server import temporal_cli
 from support.harness.secure_cluster import SecureCluster
+from support.repository import ROOT
 
 TIMEOUT = 10 * 60
 GUIDE = (ROOT / "docs" / "deploy.md").read_text()

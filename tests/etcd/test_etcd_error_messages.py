@@ -7,7 +7,6 @@ import shutil
 import time
 from contextlib import closing, suppress
 from dataclasses import dataclass
-from pathlib import Path
 
 import grpc
 import pytest
@@ -18,8 +17,9 @@ from memberflow.local import loopback
 from memberflow.local.etcd_cluster import LocalMember, bootstrap, kill_all
 from support.harness.core import MIN_PEER_CONNECTION_AGE, eventually
 from support.harness.etcd_versions import MINORS, latest_binary
+from support.repository import ROOT
 
-RUNBOOK = (Path(__file__).parents[2] / "docs" / "runbook.md").read_text()
+RUNBOOK = (ROOT / "docs" / "runbook.md").read_text()
 (SECTION,) = [section for section in RUNBOOK.split("\n## ") if "| `etcdserver: Peer URLs already exists` |" in section]
 
 

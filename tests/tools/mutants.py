@@ -13,17 +13,17 @@ import os
 import sys
 from collections.abc import Iterator
 from multiprocessing import get_context
-from pathlib import Path
 from typing import NamedTuple
 
 import pytest
+
+from support.repository import ROOT
 
 #: The lists to mutate, by module.
 LISTS = {
     "memberflow.membership.rules.guards": ("ADD", "PROMOTE", "REMOVE", "MOVE", "ROLLBACK", "DISARM", "STOP"),
     "memberflow.membership.preflight.checks": ("REQUEST", "PREDICTION", "CLIENTS"),
 }
-ROOT = Path(__file__).parents[2]
 # Only tests of behavior count. The test that compares docs/rules.md with the guards would notice every deletion.
 TOPICS = ("guards", "hazards", "stop_rules", "join_rules", "removal_rules", "health_rules", "preflight_lists")
 TESTS = [str(ROOT / "tests" / "unit" / f"test_{topic}.py") for topic in TOPICS]

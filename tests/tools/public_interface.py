@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator
-from pathlib import Path
 from typing import Any, Literal, get_args, get_origin
 from unittest.mock import Mock
 
@@ -31,9 +30,9 @@ from memberflow.payloads.outcomes import INTERNAL_FIELDS, Outcome
 from memberflow.payloads.requests import REQUESTS
 from memberflow.payloads.views import Stage
 from support.checks.json_fields import documented_fields
+from support.repository import ROOT
 from worker import WORKFLOWS, _make_activities
 
-ROOT = Path(__file__).parents[2]
 INTERFACE = ROOT / "docs" / "public-interface.txt"
 HEADER = """\
 # The public interface of memberflow, as CHANGELOG.md defines it. `make reference` generates this file.

@@ -7,15 +7,14 @@ import shlex
 import subprocess
 import tomllib
 from itertools import takewhile
-from pathlib import Path
 
 import pytest
 from typer.main import get_command
 
 from memberflow.cli.main import app
 from memberflow.clusters import parse_clusters_file
+from support.repository import ROOT
 
-ROOT = Path(__file__).parents[2]
 PAGES = [ROOT / "README.md", *sorted((ROOT / "docs").glob("*.md"))]
 INLINE_COMMAND = re.compile(r"`(memberflow [^`]+)`")
 # This completes the examples that show only a sub-table of a cluster.

@@ -11,7 +11,8 @@ from urllib.parse import urlsplit
 
 import yaml
 
-ROOT = Path(__file__).parents[2]
+from support.repository import ROOT
+
 DEPLOY = ROOT / "deploy"
 LOCK = tomllib.loads((ROOT / "uv.lock").read_text())
 TOOLS = (DEPLOY / "uv.txt", DEPLOY / "shiv.txt")

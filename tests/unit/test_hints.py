@@ -5,7 +5,6 @@ from __future__ import annotations
 import ast
 import re
 from dataclasses import replace
-from pathlib import Path
 
 import pytest
 from status_builders import (
@@ -30,8 +29,7 @@ from memberflow.membership.rules.cluster import check_voter_count
 from memberflow.membership.rules.guards import evaluate_stop
 from memberflow.membership.rules.stop import StopRequest
 from memberflow.payloads.outcomes import Outcome
-
-ROOT = Path(__file__).parents[2]
+from support.repository import ROOT
 
 
 @pytest.mark.parametrize("typed", ["etcd13", "ETCD-13", "etcd_13", "ectd-13", "13-etcd", "Ectd.13"])

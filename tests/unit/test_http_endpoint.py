@@ -6,7 +6,6 @@ import asyncio
 import re
 import socket
 from contextlib import AsyncExitStack
-from pathlib import Path
 
 import pytest
 
@@ -15,8 +14,9 @@ from memberflow.monitoring import endpoint
 from memberflow.monitoring.endpoint import serve_http
 from memberflow.settings import read_settings
 from support.harness.etcd_tools import skip_unavailable
+from support.repository import ROOT
 
-MANIFEST = Path(__file__).parents[2] / "deploy" / "kubernetes.yaml"
+MANIFEST = ROOT / "deploy" / "kubernetes.yaml"
 
 
 async def healthy():

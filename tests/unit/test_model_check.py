@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import ast
 import inspect
-from pathlib import Path
 
 import pytest
 
+from support.repository import ROOT
 from tools.model_check import oracle, worlds
 from tools.model_check.limits import NAMES
 from tools.model_check.properties import Report
@@ -39,6 +39,6 @@ def test_oracle_imports_nothing_from_the_product(module):
 
 
 def test_every_limit_is_listed_under_the_guarantees():
-    design = (Path(__file__).parents[2] / "docs" / "design.md").read_text()
+    design = (ROOT / "docs" / "design.md").read_text()
     guarantees = design.partition("## Guarantees and their limits")[2].partition("\n## ")[0]
     assert [name for name in NAMES if f"**{name}.**" not in guarantees] == []

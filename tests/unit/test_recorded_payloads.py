@@ -23,14 +23,13 @@ from temporalio.testing import ActivityEnvironment
 from activities.waits import _progress_from_last_attempt
 from memberflow.client.converter import DATA_CONVERTER
 from memberflow.membership.steps import STEPS
+from support.repository import HISTORIES, recorded_histories
 from tools.public_interface import activity_definitions
 from worker import WORKFLOWS
 from workflows.run_activity import infer_mutation_result
 
-RELEASES = Path(__file__).parents[1] / "histories"
-HISTORIES = sorted(RELEASES.glob("*/*.json"))
 HEARTBEATS = [
-    json.loads(line) for file in RELEASES.glob("*/heartbeats.jsonl") for line in file.read_text().splitlines()
+    json.loads(line) for file in HISTORIES.glob("*/heartbeats.jsonl") for line in file.read_text().splitlines()
 ]
 ACTIVITIES = activity_definitions()
 SIGNALS = {name: signal for w in WORKFLOWS for name, signal in workflow._Definition.must_from_class(w).signals.items()}
@@ -71,7 +70,7 @@ def typed_payloads(file: Path) -> Iterator[tuple[Payload, Any]]:
             yield from zip(signal.input.payloads, SIGNALS[signal.signal_name].arg_types, strict=False)
 
 
-@pytest.mark.parametrize("file", HISTORIES, ids=lambda file: f"{file.parent.name}/{file.stem}")
+@pytest.mark.parametrize("file", recorded_histories(), ids=lambda file: f"{file.parent.name}/{file.stem}")
 def test_activity_and_signal_payloads_decode(file):
     for payload, payload_type in typed_payloads(file):
         DATA_CONVERTER.payload_converter.from_payload(payload, payload_type)
@@ -88,7 +87,7 @@ def assert_keeps_every_key(payload_type: Any, data: str | bytes) -> None:
     assert not dropped, "a running change would lose these values: keep each field, or its old name as an alias"
 
 
-@pytest.mark.parametrize("file", HISTORIES, ids=lambda file: f"{file.parent.name}/{file.stem}")
+@pytest.mark.parametrize("file", recorded_histories(), ids=lambda file: f"{file.parent.name}/{file.stem}")
 def test_decoding_drops_no_recorded_key(file):
     """This leaves out requests, which reject an unknown key anyway, and outcomes, which are in the public interface."""
     for payload, payload_type in typed_payloads(file):
@@ -97,7 +96,7 @@ def test_decoding_drops_no_recorded_key(file):
 
 
 def test_histories_cover_every_activity_of_a_change():
-    recorded = {name for file in HISTORIES for name, _, _ in activity_payloads(file)}
+    recorded = {name for file in recorded_histories() for name, _, _ in activity_payloads(file)}
     assert ACTIVITIES.keys() - recorded == INSPECTIONS | NOT_RECORDED
 
 

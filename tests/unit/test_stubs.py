@@ -6,11 +6,11 @@ import re
 import shlex
 import subprocess
 import sys
-from pathlib import Path
 
 import pytest
 
-ROOT = Path(__file__).parents[2]
+from support.repository import ROOT
+
 STUBS = ROOT / "memberflow" / "etcd" / "stubs"
 MAKEFILE = (ROOT / "Makefile").read_text()
 

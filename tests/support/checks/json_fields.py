@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator
-from pathlib import Path
 from typing import Any
 
-REFERENCE = Path(__file__).parents[3] / "docs" / "reference.md"
+from support.repository import ROOT
+
+REFERENCE = ROOT / "docs" / "reference.md"
 _JSON_TYPES = {str: "string", int: "integer", float: "number", bool: "boolean", dict: "object", type(None): "null"}
 
 

@@ -18,8 +18,8 @@ from memberflow.local.temporal_server import server_command
 from support.harness.command import CommandResult, eventually
 from support.harness.dev_server import temporal_cli
 from support.harness.etcd_tools import skip_unavailable
+from support.repository import ROOT
 
-ROOT = Path(__file__).parents[3]
 INITIAL_MEMBERS = ("etcd-1", "etcd-2", "etcd-3")
 
 

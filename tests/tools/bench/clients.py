@@ -7,17 +7,17 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
 from itertools import pairwise
-from pathlib import Path
 
 import matplotlib.pyplot as plt
 
 from support.harness.core import Harness
 from support.harness.etcd_tools import tool
+from support.repository import ROOT
 from tools.bench.replacements import Replacement, prepare_replacement, replace_with_etcdctl, replace_with_memberflow
 from tools.bench.tables import print_table, summarize
 from tools.bench.writer import PUTS_PER_SECOND, TIMEOUT, Put, steady_writes
 
-PLOT = Path(__file__).parents[3] / "docs" / "write-latency.png"
+PLOT = ROOT / "docs" / "write-latency.png"
 # Seconds of writing before and after the procedure.
 MARGIN = 1.0
 
