@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 import shlex
 
+from support.env_files import read_env_file
 from support.harness.core import eventually
 
 
@@ -38,7 +39,7 @@ def test_mistakes_on_the_way_to_a_replacement(harness, tmp_path):
     assert typo.code == 5, typo
     assert "--ignore-missing" not in typo.stderr, typo
     assert harness.run(*suggested(typo, "replace")).code == 0
-    new.start(dict(line.split("=", 1) for line in file.read_text().splitlines()))
+    new.start(read_env_file(file))
     assert "Replaced etcd-3 with etcd-5" in harness.run("watch", cluster.name, "etcd-5").stdout
 
     rerun = harness.run(*suggested(typo, "replace"))

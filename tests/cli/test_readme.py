@@ -8,6 +8,7 @@ import shlex
 import pytest
 from machine import Machine
 
+from support.env_files import read_env_file
 from support.harness.core import eventually
 from support.harness.secure_cluster import SecureCluster
 from support.repository import ROOT
@@ -81,7 +82,7 @@ def test_output_matches_readme(machine, cluster):
         running = machine.command(*arguments)
         if arguments[0] in ("watch", "join"):
             eventually(lambda running=running: "to start" in running.stderr_so_far(), "the wait for the new member")
-            new_members[arguments[2]].start(dict(line.split("=", 1) for line in env_file.read_text().splitlines()))
+            new_members[arguments[2]].start(read_env_file(env_file))
         result = running.wait()
 
         subcommands.append(arguments[0])

@@ -10,6 +10,7 @@ from typer import Context
 from typer.main import get_command
 
 from memberflow.cli.main import app
+from support.env_files import read_env_file
 from support.harness.command import _ForkedCommand
 
 # Paths are never split, and a test's directory can be longer than a line.
@@ -96,7 +97,7 @@ def test_join_lifecycle_and_refused_removals(harness, run_on_terminal, tmp_path)
     assert "has no member etcd-33, and there is no record of this command removing it" in text, text
     assert run_on_terminal("remove", name, "etcd-33", "--ignore-missing")[0] == 0
 
-    new.start(dict(line.split("=", 1) for line in file.read_text().splitlines()))
+    new.start(read_env_file(file))
     code, text = run_on_terminal("watch", name, new.name)
     assert code == 0, text
     assert text.startswith(f"Added {new.name} to {name} as a voter ("), text

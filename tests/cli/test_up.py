@@ -20,6 +20,7 @@ from machine import Machine
 from memberflow.local.background import launch, start
 from memberflow.local.processes import free_port
 from memberflow.local.programs import TEMPORAL, check_version
+from support.env_files import read_env_file
 from support.harness.core import eventually
 from support.harness.dev_server import temporal_cli
 from support.harness.etcd_tools import require_root
@@ -72,7 +73,7 @@ def test_join_needs_only_a_clusters_file_and_survives_power_loss(harness, machin
 
     again = machine.command(*join)
     eventually(lambda: "[2/4] Waiting for" in again.stderr_so_far(), "the command to attach")
-    new.start(dict(line.split("=", 1) for line in file.read_text().splitlines()))
+    new.start(read_env_file(file))
     result = again.wait()
     assert result.code == 0, result
     assert result.json["outcome"] == "promoted", result
@@ -122,7 +123,7 @@ def test_concurrent_joins_from_three_machines(harness, machines):
     waiting = list(joins)
     while waiting:
         new, file, command = eventually(lambda: next((j for j in waiting if j[1].exists()), None), "the next learner")
-        new.start(dict(line.split("=", 1) for line in file.read_text().splitlines()))
+        new.start(read_env_file(file))
         waiting.remove((new, file, command))
     results = [command.wait() for _, _, command in joins]
     assert [result.json["outcome"] for result in results] == ["promoted"] * 3, [str(result) for result in results]

@@ -16,6 +16,7 @@ from pathlib import Path
 import pytest
 from cluster_in_use import Client, ClusterInUse, MachineMember
 
+from support.env_files import read_env_file
 from support.harness.core import Command, CommandResult, Harness, eventually
 
 NAME = "prod"
@@ -79,7 +80,7 @@ class Operator:
         return self._folder / f"{member.name}.env"
 
     def start_etcd(self, member: MachineMember) -> None:
-        member.start(dict(line.split("=", 1) for line in self.env_file(member).read_text().splitlines()))
+        member.start(read_env_file(self.env_file(member)))
         self._cluster.voters.append(member)
 
     def add(self, new: MachineMember, *command: str) -> None:

@@ -9,6 +9,7 @@ import time
 
 from memberflow.etcd.stubs import rpc_pb2
 from memberflow.membership.reasons.codes import Code
+from support.env_files import read_env_file
 from support.harness.core import eventually, follower
 from support.harness.relay import Fault
 from support.repository import ROOT
@@ -146,5 +147,5 @@ def test_python_example_reports_a_join_a_refusal_and_a_termination(harness, tmp_
     output, code = finish(terminated)
     assert code == 1, output
     assert output.startswith("The join did not succeed"), output
-    new.start(dict(line.split("=", 1) for line in env_file.read_text().splitlines()))
+    new.start(read_env_file(env_file))
     assert finish(joining) == ("promoted", 0)

@@ -17,6 +17,7 @@ import yaml
 from provisioning import run
 
 from memberflow.local.processes import ChildProcess, clean_environment
+from support.env_files import parse_env
 from support.harness.command import eventually
 from support.harness.dev_server import temporal_cli
 from support.harness.etcd_tools import skip_unavailable
@@ -121,7 +122,7 @@ def test_documented_compose_commands_add_a_voter(services, tmp_path):
     eventually(lambda: started_early.exit_code() is not None, "etcd4 to exit instead of founding a cluster", 30)
     joined = run_in_worker(join)
     assert joined.code == 0, joined
-    member_env = dict(line.split("=", 1) for line in run_in_worker(print_env).stdout.splitlines())
+    member_env = parse_env(run_in_worker(print_env).stdout)
     services.start("etcd4", **member_env)
     watched = run_in_worker(watch)
     assert watched.code == 0, watched

@@ -23,6 +23,7 @@ from provisioning import PAGE, VERSION, code_blocks, documented_command, release
 
 from memberflow.local.processes import free_port
 from memberflow.local.programs import PROGRAMS
+from support.env_files import read_env_file
 from support.harness.command import eventually
 from support.harness.dev_server import temporal_cli
 from support.harness.etcd_tools import require_root, skip_unavailable
@@ -480,7 +481,7 @@ def test_installation_runs_python_example_and_uninstalls_without_a_trace(fresh_e
             joined, env_file = threads.submit(run, "sh", "-ec", script, env=env, cwd=tmp_path), tmp_path / "join.env"
             eventually(lambda: joined.done() or (env_file.exists() and env_file.read_text()), "join.env", 120)
             assert not joined.done(), joined.result()
-            new.start(dict(line.split("=", 1) for line in env_file.read_text().splitlines()))
+            new.start(read_env_file(env_file))
         assert joined.result().stdout.endswith("promoted\n"), joined.result()
 
         assert "PREFIX=/usr/local\n" in uninstall

@@ -14,6 +14,7 @@ from provisioning import run
 
 from memberflow.local.processes import free_port
 from memberflow.payloads.ids import change_id
+from support.env_files import read_env_file
 from support.harness.core import eventually
 from support.harness.worker_process import WorkerProcess
 from support.repository import ROOT
@@ -51,7 +52,7 @@ class PluginDeployment:
             *("join", cluster.name, new.name, "--peer-url", new.peer_url, "--env-file", str(env_file), *args)
         )
         eventually(env_file.exists, "the member env")
-        new.start(dict(line.split("=", 1) for line in env_file.read_text().splitlines()))
+        new.start(read_env_file(env_file))
         return join.wait(90)
 
 

@@ -12,6 +12,7 @@ from threading import Event
 import pytest
 from kubernetes_server import ApiServer
 
+from support.env_files import read_env_file
 from support.harness.core import eventually
 from support.repository import ROOT
 
@@ -55,7 +56,7 @@ def start_when_added(command, member, env_dir):
     env_file = env_dir / f"{member.name}.env"
     eventually(lambda: env_file.exists() or not command.is_running(), env_file.name)
     assert env_file.exists(), command.wait()
-    member.start(dict(line.split("=", 1) for line in env_file.read_text().splitlines()))
+    member.start(read_env_file(env_file))
 
 
 def test_api_server_survives_documented_rotation(harness, tmp_path):

@@ -5,6 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 from memberflow.local.etcd_cluster import LocalMember
+from support.env_files import read_env_file
 from support.harness.core import Cluster, Command, eventually
 
 
@@ -42,7 +43,7 @@ class Apply:
         path = self.path(member)
         eventually(lambda: path.exists() or not self.command.is_running(), f"{path.name}")
         assert path.exists(), self.command.wait()
-        member.start(dict(line.split("=", 1) for line in path.read_text().splitlines()))
+        member.start(read_env_file(path))
 
     def start_members(self) -> None:
         """Start all new members, in the order of the members file."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from memberflow.local.etcd_cluster import LocalMember
+from support.env_files import read_env_file
 from support.harness.command import CommandResult, eventually
 
 if TYPE_CHECKING:
@@ -33,7 +34,7 @@ class Join:
 
         eventually(added_or_ended, "the member env", timeout)
         assert self.env_file.exists(), f"the join ended before the learner was added: {self.command.wait()}"
-        return dict(line.split("=", 1) for line in self.env_file.read_text().splitlines())
+        return read_env_file(self.env_file)
 
     def start_member(self) -> None:
         self.new.start(self.member_env())

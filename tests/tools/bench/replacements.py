@@ -13,6 +13,7 @@ from dataclasses import dataclass
 from functools import partial
 
 from memberflow.local.etcd_cluster import LocalMember, bootstrap, kill_all
+from support.env_files import read_env_file
 from support.harness.core import Cluster, Harness, eventually
 from support.harness.etcd_tools import tool
 
@@ -71,7 +72,7 @@ def replace_with_memberflow(replacement: Replacement, *, interpreter: bool = Tru
     )
     eventually(lambda: env_file.exists() or not command.is_running(), "the member env", pause=POLL_INTERVAL)
     assert env_file.exists(), command.wait()
-    new.start(dict(line.split("=", 1) for line in env_file.read_text().splitlines()))
+    new.start(read_env_file(env_file))
     result = command.wait()
     assert result.code == 0, result
 
