@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from support.harness.core import LOOSE, follower
+from support.harness.core import follower
+from support.policies import LOOSE
 
 PROMPT = "Only 'yes' will be accepted: "
 

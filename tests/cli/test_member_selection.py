@@ -5,7 +5,8 @@ from __future__ import annotations
 from ansible_module import run_ansible_module
 
 from memberflow.membership.reasons.failures import Failure
-from support.harness.core import LOOSE, dead_follower, eventually, follower
+from support.harness.core import dead_follower, eventually, follower
+from support.policies import LOOSE
 
 MACHINE_ID = "3d8d9e5f7a2c41"
 UNUSED_URL = "http://127.0.0.1:9"

@@ -9,7 +9,8 @@ from typing import Any
 from memberflow.local.etcd_cluster import LocalMember
 from support.checks.write_load import WriteLoad
 from support.faults.join_faults import Prepare, no_fault
-from support.harness.core import LOOSE, Cluster, Harness, assert_exits_cleanly, follower
+from support.harness.core import Cluster, Harness, assert_exits_cleanly, follower
+from support.policies import LOOSE
 
 ONCE, ONCE_OR_TWICE = (1, 1), (1, 2)
 

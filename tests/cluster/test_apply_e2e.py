@@ -15,8 +15,9 @@ from memberflow.etcd.stubs import rpc_pb2
 from memberflow.payloads.ids import apply_id, change_id
 from memberflow.payloads.queues import TASK_QUEUE
 from support.checks.write_load import WriteLoad
-from support.harness.core import LOOSE, Cluster, Harness, eventually
+from support.harness.core import Cluster, Harness, eventually
 from support.harness.running_apply import Apply
+from support.policies import LOOSE
 
 
 def added_names(outcome: dict[str, Any]) -> list[str]:

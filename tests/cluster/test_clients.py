@@ -5,8 +5,9 @@ from __future__ import annotations
 from contextlib import closing, contextmanager
 
 from memberflow.etcd.stubs import rpc_pb2, rpc_pb2_grpc
-from support.harness.core import LOOSE, dead_follower, eventually, follower
+from support.harness.core import dead_follower, eventually, follower
 from support.harness.running_apply import Apply
+from support.policies import LOOSE
 
 
 @contextmanager

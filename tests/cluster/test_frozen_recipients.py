@@ -22,8 +22,9 @@ from memberflow.etcd.stubs import rpc_pb2
 from memberflow.local.etcd_cluster import LocalMember
 from memberflow.payloads.ids import change_id
 from support.checks.postconditions import Baseline
-from support.harness.core import LOOSE, Cluster, Command, CommandResult, Harness, eventually, follower, once
+from support.harness.core import Cluster, Command, CommandResult, Harness, eventually, follower, once
 from support.harness.relay import Fault
+from support.policies import LOOSE
 
 RUNS = int(os.environ.get("RUNS", "1"))
 # Seconds until a change has stopped waiting for a response: the request's deadline plus the status checks after it.

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from support.harness.core import LOOSE, Cluster, LocalMember, assert_exits_cleanly, eventually, follower
+from support.harness.core import Cluster, LocalMember, assert_exits_cleanly, eventually, follower
+from support.policies import LOOSE
 
 
 def assert_not_queried_after_removal(cluster: Cluster, member: LocalMember) -> None:

@@ -17,8 +17,9 @@ from rollout import OUTAGE, Rollout
 
 from support.checks.write_load import WriteLoad
 from support.faults.disks import make_leader
-from support.harness.core import LOOSE, eventually, follower
+from support.harness.core import eventually, follower
 from support.harness.etcd_tools import skip_unavailable
+from support.policies import LOOSE
 from support.repository import ROOT
 
 pytestmark = pytest.mark.timeout(900)  # each playbook run starts about twenty processes

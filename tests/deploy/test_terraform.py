@@ -8,8 +8,8 @@ import shutil
 
 from provisioning import EXAMPLES
 
-from support.harness.core import LOOSE
 from support.harness.etcd_tools import skip_unavailable
+from support.policies import LOOSE
 
 TERRAFORM = EXAMPLES / "terraform"
 BINARY = shutil.which("tofu") or shutil.which("terraform")

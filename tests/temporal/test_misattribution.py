@@ -10,7 +10,6 @@ from temporalio.api.enums.v1 import PendingActivityState
 
 from memberflow.payloads.requests import RemoveRequest, ReplaceRequest
 from support.fake_etcd.scenarios import (
-    LOOSE,
     after_status_check,
     assert_cancelled,
     failure,
@@ -20,6 +19,7 @@ from support.fake_etcd.scenarios import (
     wait_until_queued,
     waiting_join,
 )
+from support.policies import LOOSE
 
 
 async def test_removal_cancelled_during_its_status_check_sends_nothing(make_scenario):

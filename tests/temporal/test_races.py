@@ -14,7 +14,6 @@ from memberflow.membership.reasons.etcd_errors import AUTH_ERRORS, EtcdError, Ki
 from memberflow.payloads.requests import RemoveRequest
 from support.fake_etcd.faulty import FakeFault
 from support.fake_etcd.scenarios import (
-    LOOSE,
     after_status_check,
     assert_cancelled,
     failure,
@@ -27,6 +26,7 @@ from support.fake_etcd.scenarios import (
     wait_until_queued,
     waiting_join,
 )
+from support.policies import LOOSE
 
 # ---- Failing status checks and denied requests ----
 

@@ -7,7 +7,7 @@ from functools import partial
 from types import SimpleNamespace
 
 import pytest
-from status_builders import LOOSE, NEW_URL, cluster, context, ok_to_stop, preflight_checks, replace_request, voter
+from status_builders import NEW_URL, cluster, context, ok_to_stop, preflight_checks, replace_request, voter
 
 from activities.authorization import Authorizer, NameReused
 from memberflow.membership.model.verdicts import first_refusal
@@ -15,6 +15,7 @@ from memberflow.membership.reasons.codes import Code
 from memberflow.membership.reasons.failures import Failure
 from memberflow.membership.rules.old_member import EarlierRuns, check_old_member
 from memberflow.payloads.requests import RemoveRequest
+from support.policies import LOOSE_POLICY
 
 A, B = "8e9e05c52164694d", "8e9e05ffffffffff"
 ABSENT, AMBIGUOUS = "absent", "ambiguous"
@@ -81,7 +82,7 @@ def removal(text, **fields):
 def resolve_change(make_request, text, *names):
     """Return what the preflight, which is also the dry run, finds. The mutation must accept that member only."""
     status, request = cluster_with(*names), make_request(text)
-    checks = preflight_checks(status, request.requested_change, LOOSE)
+    checks = preflight_checks(status, request.requested_change, LOOSE_POLICY)
     [verdict] = [check.verdict for check in checks if check.name == "member"]
     found = [m.id for m in status.members if verdict.message == f"found {m.label}"]
     authorizer = Authorizer(None, SimpleNamespace(client=None, call=lambda lookup: lookup.close() or request))
@@ -145,7 +146,7 @@ def test_successor_does_not_make_the_old_name_ambiguous_for_its_replacement():
     request = replace_request("m3", "m3.example", voter(4).peer_urls[0], ignore_missing=True)
     running, down = cluster_with("m3.example", "m4"), cluster_with("m3.example", "m4", down=(A,))
     assert rerun(running, request) == rerun(running, request, GONE) == rerun(down, request, GONE) == ABSENT
-    assert first_refusal(preflight_checks(running, request.requested_change, LOOSE)) is None
+    assert first_refusal(preflight_checks(running, request.requested_change, LOOSE_POLICY)) is None
     # Without a record, this may be the dead voter that the command is meant to replace.
     assert rerun(down, request) == Failure.AMBIGUOUS_MEMBER
     assert rerun(cluster_with("m3.example", "M3"), request) == Failure.AMBIGUOUS_MEMBER

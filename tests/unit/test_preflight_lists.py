@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 import pytest
-from status_builders import LOOSE, NEW_ID, NEW_URL, cluster, member_status, preflight_checks, voter
+from status_builders import NEW_ID, NEW_URL, cluster, member_status, preflight_checks, voter
 
 from memberflow.membership.config.allow import Allow
 from memberflow.membership.config.policy import Policy
@@ -15,6 +15,7 @@ from memberflow.membership.preflight.facts import OtherChanges
 from memberflow.membership.reasons.codes import Code
 from memberflow.membership.reasons.failures import Failure
 from memberflow.membership.rules.identity import refuse_changed_id
+from support.policies import LOOSE_POLICY
 
 JOIN = RequestedChange("join", (NEW_URL,), "etcd-9")
 REMOVE = RequestedChange("remove", old="etcd-3")
@@ -51,7 +52,7 @@ SITUATIONS = [
 
 @pytest.mark.parametrize(("code", "status", "request_", "facts"), SITUATIONS, ids=[case[0] for case in SITUATIONS])
 def test_preflight_reports(code, status, request_, facts):
-    assert code in [check.verdict.code for check in preflight_checks(status, request_, LOOSE, **facts)]
+    assert code in [check.verdict.code for check in preflight_checks(status, request_, LOOSE_POLICY, **facts)]
 
 
 def test_running_member_is_refused_as_not_down_before_anything_is_predicted():

@@ -8,7 +8,7 @@ from unittest.mock import AsyncMock
 
 import pytest
 from pydantic import ValidationError
-from status_builders import LOOSE, cluster, context, member_status, preflight_checks
+from status_builders import cluster, context, member_status, preflight_checks
 from temporalio.service import RPCError, RPCStatusCode
 
 from activities.authorization import Authorizer, UntrustedCaller
@@ -25,6 +25,7 @@ from memberflow.membership.steps import REMOVE
 from memberflow.payloads.inspection import Probe
 from memberflow.payloads.outcomes import Outcome
 from memberflow.payloads.requests import RemoveRequest
+from support.policies import LOOSE_POLICY
 
 REQUEST = RemoveRequest(cluster="prod", member="etcd-3", retiring=True, ignore_missing=True)
 THIRD_VOTER = {
@@ -54,7 +55,7 @@ def test_failed_voter_goes_below_min_voters_only_if_it_is_retired(state):
         (cluster(), Policy(), 1, Failure.TOO_FEW_VOTERS),
         (cluster(down=("3",), unknown_voters=("3",)), Policy(), 0, Failure.TOO_FEW_VOTERS),
         (cluster(5), Policy(), 5, Failure.TOO_FEW_VOTERS),
-        (cluster(5, down=("5",)), LOOSE, 3, Failure.QUORUM_AT_RISK),
+        (cluster(5, down=("5",)), LOOSE_POLICY, 3, Failure.QUORUM_AT_RISK),
         (cluster(down=("3",), stalled=("2",)), Policy(), 0, Failure.QUORUM_AT_RISK),
     ],
 )

@@ -7,7 +7,7 @@ from datetime import timedelta
 
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
-from status_builders import LOOSE, NEW_URL, cluster, context, learner, ok_to_stop, preflight_checks, voter
+from status_builders import NEW_URL, cluster, context, learner, ok_to_stop, preflight_checks, voter
 
 from activities.status_checks import evaluate
 from memberflow.etcd import parsing
@@ -21,6 +21,7 @@ from memberflow.membership.rules.stop import StopRequest
 from memberflow.membership.steps import STEPS
 from memberflow.payloads.activity_io import StepInput
 from memberflow.payloads.inspection import HealthSummary
+from support.policies import LOOSE_POLICY
 
 # Random text is rarely a URL or a version, so most values have the right shape and arbitrary parts.
 SCHEMES = st.sampled_from(["http", "https", "unix", "unixs", ""])
@@ -66,7 +67,7 @@ def test_no_rule_raises_whatever_a_member_reports(member_id, entry, response, sc
     status, url = status_in_which(member_id, entry, response, scheme), NEW_URL.replace("http", scheme)
     for step in STEPS.values():
         for subject in ("",) if step.name == "add" else (member_id, "2", "9"):
-            evaluate(status, StepInput(step.activity, context(subject, LOOSE, url=url)))
+            evaluate(status, StepInput(step.activity, context(subject, LOOSE_POLICY, url=url)))
     facts = {"endpoints": voter(1).client_urls, "allow": Allow(peer_urls=(f"{scheme}://10.0.0.0/24:2380",))}
     for request in (
         RequestedChange("join", (url,), "etcd-9"),
@@ -74,7 +75,7 @@ def test_no_rule_raises_whatever_a_member_reports(member_id, entry, response, sc
         RequestedChange("replace", (url,), "etcd-9", old=member_id),
         *(RequestedChange("remove", old=old) for old in (member_id, "etcd-2", "nobody")),
     ):
-        assert preflight_checks(status, request, LOOSE, **facts)
+        assert preflight_checks(status, request, LOOSE_POLICY, **facts)
     assert ok_to_stop(status, ["etcd-2"], min_uptime=timedelta(seconds=30)).kind
     find_health_problem(status, StopRequest("prod", (), timedelta(seconds=30)))
     diagnose(status, "prod", {}, is_changing=False)
