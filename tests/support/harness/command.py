@@ -128,10 +128,6 @@ class Command:
         """Return the standard error output so far."""
         return self._err.read_text()
 
-    def stdout_so_far(self) -> str:
-        """Return the standard output so far."""
-        return self._out.read_text()
-
     def kill(self) -> None:
         self._process.kill()
         self._process.wait()
