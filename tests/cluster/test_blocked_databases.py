@@ -23,10 +23,6 @@ def assert_replaced(replacement) -> None:
     assert result.json["outcome"] == "replaced", result
 
 
-def applied(cluster) -> list[str]:
-    return [request.method for request in cluster.changes() if request.code == "OK"]
-
-
 def test_replacement_of_dead_voter_waits_for_defragmentation(harness):
     cluster = harness.cluster(fresh=True)
     leader, dead, busy = sorted(cluster.members, key=lambda m: m.peer_url)
@@ -66,7 +62,7 @@ def test_wait_for_blocked_leader_names_the_way_out(harness):
         assert "outdated member list" in harness.waiting_for(workflow_id)
         leader.process.send(signal.SIGKILL)
     assert_replaced(replacement)
-    assert applied(cluster) == ["MemberRemove", "MemberAdd", "MemberPromote"]
+    assert cluster.accepted_methods() == ["MemberRemove", "MemberAdd", "MemberPromote"]
 
 
 def test_order_is_chosen_again_if_old_member_recovers_after_preflight(harness):
@@ -86,4 +82,4 @@ def test_order_is_chosen_again_if_old_member_recovers_after_preflight(harness):
         cluster.relays[old.name].inject(Fault("Status", "pass", times=None, on_request=recover_after_preflight))
         assert_replaced(cluster.replace(old.name, new))
     assert has_recovered.is_set()
-    assert applied(cluster) == ["MemberAdd", "MemberPromote", "MemberRemove"]
+    assert cluster.accepted_methods() == ["MemberAdd", "MemberPromote", "MemberRemove"]

@@ -4,37 +4,26 @@ from __future__ import annotations
 
 import re
 import tomllib
-from configparser import ConfigParser
 from ipaddress import ip_address, ip_network
 from pathlib import Path
 from urllib.parse import urlsplit
 
-import yaml
+from deploy_files import COMPOSE, DEPLOY, KUBERNETES, service_section
 
 from support.repository import ROOT
 
-DEPLOY = ROOT / "deploy"
 LOCK = tomllib.loads((ROOT / "uv.lock").read_text())
 TOOLS = (DEPLOY / "uv.txt", DEPLOY / "shiv.txt")
-COMPOSE = yaml.safe_load((DEPLOY / "compose.yaml").read_text())
-KUBERNETES = {entry["kind"]: entry for entry in yaml.safe_load_all((DEPLOY / "kubernetes.yaml").read_text())}
 DEPLOYMENT = KUBERNETES["Deployment"]
 POD = DEPLOYMENT["spec"]["template"]
 LABELS = POD["metadata"]["labels"]
-
-
-def service():
-    parser = ConfigParser(interpolation=None)
-    parser.optionxform = str
-    parser.read(DEPLOY / "memberflow.service")
-    return parser["Service"]
 
 
 # ---- systemd ----
 
 
 def test_systemd_unit_drops_all_privileges():
-    unit = service()
+    unit = service_section()
     assert unit["CapabilityBoundingSet"] == ""
     assert unit["ProtectSystem"] == "strict"
     assert unit["SystemCallFilter"] == "@system-service"
@@ -55,7 +44,7 @@ def test_systemd_unit_loads_temporal_config_as_credential():
     systemd reads the file as root and exposes it only to this unit, which hides the API key from the user's other
     processes.
     """
-    unit = service()
+    unit = service_section()
     name, path = unit["LoadCredential"].split(":")
     assert f"TEMPORAL_CONFIG_FILE=/run/credentials/%n/{name}" in unit["Environment"]
     assert Path(path).parent == Path("/etc/memberflow")
@@ -63,7 +52,7 @@ def test_systemd_unit_loads_temporal_config_as_credential():
 
 def test_systemd_unit_raises_open_file_limit():
     """The default of 1024 is exhausted at about 250 clusters."""
-    assert int(service()["LimitNOFILE"]) >= 65536
+    assert int(service_section()["LimitNOFILE"]) >= 65536
 
 
 # ---- Kubernetes ----
