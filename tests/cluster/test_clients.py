@@ -71,7 +71,7 @@ def test_only_voter_moves_once_clients_are_updated(harness, tmp_path):
     apply.start_members()
     result = apply.command.wait()
     assert result.code == 0, result
-    assert result.json["warning_codes"] == ["WatchersOnOldMember"], result
+    assert result.json["warning_codes"] == ["EndpointsOutdated", "WatchersOnOldMember"], result
     assert result.stderr.count("serves 1 watcher") == 1, result
     assert [member.name for member in cluster.member_list(through=new)] == [new.name]
 
