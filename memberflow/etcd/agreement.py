@@ -9,12 +9,27 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import replace
-from typing import Any
+from typing import Any, NamedTuple
 
-from memberflow.etcd.parsing import hex_id, read_status
+from memberflow.etcd.parsing import read_status, responder_id
 from memberflow.membership.model.status import Member, MemberStatus, quorum, shared_client_urls
 from memberflow.membership.reasons.errors import MemberflowError, RaftTermConflict
 from memberflow.membership.reasons.escaping import sanitize_prose
+
+
+class ServedList(NamedTuple):
+    """A member list, and the voter that has served it."""
+
+    voter_id: str
+    members: tuple[Member, ...]
+
+
+class Matches(NamedTuple):
+    """The Status responses of a check, attributed to members. Each member is in one of the two mappings, by its ID."""
+
+    statuses: dict[str, MemberStatus]
+    #: The reason why a member has no status.
+    unresponsive: dict[str, str]
 
 
 def agree_on_leader(statuses: Iterable[MemberStatus]) -> tuple[str, int]:
@@ -32,7 +47,8 @@ def agree_on_leader(statuses: Iterable[MemberStatus]) -> tuple[str, int]:
         return "", term
     (leader, votes), *others = claims.most_common(2)
     dissenting = sum(s.term < term and s.leader not in ("", leader) for s in reports)
-    if dissenting >= votes or any(count == votes for _, count in others):
+    is_tied = any(count == votes for _, count in others)
+    if is_tied or dissenting >= votes:
         return "", term
     return leader, term
 
@@ -53,37 +69,38 @@ def find_refuted_terms(statuses: Mapping[str, MemberStatus], voters: int) -> dic
     return errors
 
 
-def majority_member_list(lists: Mapping[str, tuple[str, tuple[Member, ...]]]) -> tuple[Member, ...]:
-    """Return the member list that most voters report, or the first on a tie. See `agree_on_members` for `lists`."""
-    by_voter = dict(lists.values())
-    counts = Counter(frozenset(_comparable(members)) for members in by_voter.values())
-    return max((members for _, members in lists.values()), key=lambda members: counts[frozenset(_comparable(members))])
+def majority_member_list(lists: Mapping[str, ServedList]) -> tuple[Member, ...]:
+    """Return the member list that most voters report, or the first on a tie. `lists` is keyed by URL."""
+    by_voter = {served.voter_id: served.members for served in lists.values()}  # one vote, however many URLs
+    votes = Counter(_comparable(members) for members in by_voter.values())
+    return max((served.members for served in lists.values()), key=lambda members: votes[_comparable(members)])
 
 
 def agree_on_members(
-    lists: Mapping[str, tuple[str, tuple[Member, ...]]],
-    zombie_ids: Collection[str] = (),
-    same_leader_ids: Collection[str] = (),
+    lists: Mapping[str, ServedList], zombie_ids: Collection[str] = (), same_leader_ids: Collection[str] = ()
 ) -> tuple[tuple[Member, ...], tuple[str, ...]]:
     """
     Return the first member list (the leader's, if it responded), and a description of each list that differs.
 
-    `lists` maps each URL to the ID of the member that responded and its member list. Zombie members are excluded from
-    the comparison, as are names and client URLs, which a member publishes during startup. The members in
-    `same_leader_ids` follow the same leader, so they belong to one cluster however much their lists differ.
+    `lists` is keyed by URL. Zombie members are excluded from the comparison, as are names and client URLs, which a
+    member publishes during startup. The members in `same_leader_ids` follow the same leader, so they belong to one
+    cluster however much their lists differ.
     """
-    (_, members), *_ = lists.values()
+    members = next(iter(lists.values())).members
     reference = _comparable(members, zombie_ids)
-    list_conflicts = [
-        _describe_split_cluster(other)
+    conflicts = set()
+    for other in lists.values():
+        differences = _comparable(other.members, zombie_ids) ^ reference
+        if not differences:
+            continue
         # Members change one at a time, so lists of the same cluster differ by at most one member.
-        if len({m.id for m in other} ^ {m.id for m in members}) > 1 and member_id not in same_leader_ids
-        else f"{member_id} lists {', '.join(sorted(_comparable(other, zombie_ids) ^ reference))}"
-        for member_id, other in lists.values()
-        if _comparable(other, zombie_ids) != reference
-    ]
-    conflicts = tuple(sorted(set(map(sanitize_prose, list_conflicts))))  # which also limits their length
-    return tuple(replace(m, is_zombie=m.id in zombie_ids) for m in members), conflicts
+        unshared_ids = {m.id for m in other.members} ^ {m.id for m in members}
+        if len(unshared_ids) > 1 and other.voter_id not in same_leader_ids:
+            conflict = _describe_split_cluster(other.members)
+        else:
+            conflict = f"{other.voter_id} lists {', '.join(sorted(differences))}"
+        conflicts.add(sanitize_prose(conflict))  # which also limits its length
+    return tuple(replace(m, is_zombie=m.id in zombie_ids) for m in members), tuple(sorted(conflicts))
 
 
 def _describe_split_cluster(members: tuple[Member, ...]) -> str:
@@ -91,12 +108,12 @@ def _describe_split_cluster(members: tuple[Member, ...]) -> str:
     return f"another cluster with the same ID has the members {labels} (--force-new-cluster can cause this)"
 
 
-def _comparable(members: tuple[Member, ...], zombie_ids: Collection[str] = ()) -> set[str]:
-    return {
+def _comparable(members: tuple[Member, ...], zombie_ids: Collection[str] = ()) -> frozenset[str]:
+    return frozenset(
         f"{m.id} {'learner' if m.is_learner else 'voter'} {'+'.join(m.peer_urls)}"
         for m in members
         if m.id not in zombie_ids
-    }
+    )
 
 
 def owners_of(url: str, members: Collection[Member], endpoints: Collection[str]) -> set[str]:
@@ -107,34 +124,42 @@ def owners_of(url: str, members: Collection[Member], endpoints: Collection[str])
     an alias of any member, such as a DNS name, so all IDs are returned. For any other URL the result is empty: it was
     supplied by a caller, or its member has stopped advertising it, so its responses are not trusted.
     """
-    return {m.id for m in members if url in m.client_urls} or {m.id for m in members if url in endpoints}
+    if advertisers := {m.id for m in members if url in m.client_urls}:
+        return advertisers
+    return {m.id for m in members} if url in endpoints else set()
 
 
 def match_statuses_to_members(
     members: tuple[Member, ...], responses: Mapping[str, Any], avoid: Collection[str], endpoints: Collection[str] = ()
-) -> tuple[dict[str, MemberStatus], dict[str, str]]:
+) -> Matches:
     """
-    Match Status responses to members. Return the statuses, and the reason why each other member has none, by ID.
+    Match Status responses to members.
 
     A response is accepted only if the member that it names is one of the `owners_of` its URL. In each status, `urls`
     starts with the URLs that only this member advertises, and ends with those that several members advertise. Later
     requests use the first URL, because the others may belong to a load balancer and reach another member next time.
     """
     by_responder: dict[str, MemberStatus] = {}
-    advertised_urls = {url for m in members for url in m.client_urls}
-    shared_urls = shared_client_urls(members)
-    for url, response in sorted(
-        responses.items(), key=lambda item: (item[0] in shared_urls, item[0] not in advertised_urls)
-    ):
+    for url in _most_specific_first(responses, members):
+        response = responses[url]
         if isinstance(response, MemberflowError):
             continue
-        member_id = hex_id(response.header.member_id)
+        member_id = responder_id(response)
         if member_id in owners_of(url, members, endpoints):
             first = by_responder.get(member_id) or read_status(response)
             by_responder[member_id] = replace(first, urls=(*first.urls, url))
     statuses = {m.id: by_responder[m.id] for m in members if m.id in by_responder and m.id not in avoid}
     unresponsive = {m.id: _unresponsive_reason(m, responses, avoid) for m in members if m.id not in statuses}
-    return statuses, unresponsive
+    return Matches(statuses, unresponsive)
+
+
+def _most_specific_first(urls: Collection[str], members: tuple[Member, ...]) -> list[str]:
+    advertised_urls = {url for m in members for url in m.client_urls}
+    shared_urls = shared_client_urls(members)
+    of_one_member = [url for url in urls if url in advertised_urls and url not in shared_urls]
+    of_no_member = [url for url in urls if url not in advertised_urls]
+    of_several_members = [url for url in urls if url in shared_urls]
+    return [*of_one_member, *of_no_member, *of_several_members]
 
 
 def _unresponsive_reason(member: Member, responses: Mapping[str, Any], avoid: Collection[str]) -> str:

@@ -8,9 +8,9 @@ from functools import partial
 from memberflow.etcd.auth import Issuers, Token
 from memberflow.etcd.errors import Responses
 from memberflow.etcd.parsing import hex_id
+from memberflow.etcd.reads import STATUS_REQUEST
 from memberflow.etcd.rpc import RpcClient
 from memberflow.etcd.scheduler import Scheduler
-from memberflow.etcd.stubs import rpc_pb2
 from memberflow.membership.etcd import ConnectionConfig
 from memberflow.membership.model.status import ClusterStatus
 from memberflow.membership.names import parse_url
@@ -90,7 +90,7 @@ def _read_cluster_id(access: ConnectionConfig, url: str, token: Token | None) ->
     rpc = RpcClient(access)
     rpc.auth.token = token
     issuers = Issuers([] if token else [url])
-    response = rpc.read([url], "Status", rpc_pb2.StatusRequest(), IDENTIFY_TIMEOUT, issuers)[url]
+    response = rpc.read([url], "Status", STATUS_REQUEST, IDENTIFY_TIMEOUT, issuers)[url]
     if isinstance(response, MemberflowError):
         return response
     return hex_id(response.header.cluster_id) or WrongCluster(_describe_wrong_cluster(url, 0))

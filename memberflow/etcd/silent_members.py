@@ -8,17 +8,18 @@ needs positive evidence. If a request here fails, the member's state stays unkno
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import partial
 from itertools import compress
-from math import inf
-from typing import Any
+from typing import Any, NamedTuple
 
 from memberflow.etcd import identity, parsing
+from memberflow.etcd.pages import DEBUG_VARS, METRICS
+from memberflow.etcd.reads import LOCAL_LIST_REQUEST, STATUS_REQUEST, ReadFunction, successful
 from memberflow.etcd.rpc import PAGE_TIMEOUT, Page
 from memberflow.etcd.scheduler import Scheduler
-from memberflow.etcd.status_check import LOCAL_LIST_REQUEST, STATUS_REQUEST, ReadFunction, StatusCheck, successful
-from memberflow.membership.model.status import ClusterStatus, Member, RaftProgress, State
+from memberflow.etcd.status_check import CheckResult
+from memberflow.membership.model.status import ClusterStatus, Member, State
 from memberflow.membership.reasons.errors import MemberflowError
 from memberflow.membership.reasons.etcd_errors import Kind, has_kind
 
@@ -51,40 +52,48 @@ class Blocked:
     is_defragmenting: bool | None
 
 
-def find_blocked(
-    read: ReadFunction, page: PageFunction, scheduler: Scheduler, check: StatusCheck
-) -> tuple[dict[str, Blocked], bool]:
+class BlockedProbe(NamedTuple):
+    """The result of `find_blocked`."""
+
+    #: The unresponsive members whose database is blocked, by member ID.
+    blocked: dict[str, Blocked]
+    #: Whether `Status` has succeeded at a URL at which it timed out in the status check.
+    has_missed_member: bool
+
+
+def find_blocked(read: ReadFunction, page: PageFunction, scheduler: Scheduler, check: CheckResult) -> BlockedProbe:
     """
     Probe the URLs at which `Status` has just timed out.
 
-    Return the members with a blocked database by ID, and whether `Status` has succeeded anywhere this time. During a
-    defragmentation, or if the database hangs (etcd#15477), a member serves its local member list and `/metrics` at
-    once, but not `Status` (verified on 3.5 to 3.7). A response is used only if `check.speaks_for` attributes its URL to
-    the member that it names.
+    During a defragmentation, or if the database hangs (etcd#15477), a member serves its local member list and
+    `/metrics` at once, but not `Status` (verified on 3.5 to 3.7). A response is used only if `check.speaks_for`
+    attributes its URL to the member that it names.
     """
     urls = check.timed_out_urls
     if not urls:
-        return {}, False
+        return BlockedProbe({}, has_missed_member=False)
     requests: list[Callable[[], Any]] = [
         partial(read, urls, "Status", STATUS_REQUEST, BLOCKED_PROBE_TIMEOUT),
         partial(read, urls, "MemberList", LOCAL_LIST_REQUEST, BLOCKED_PROBE_TIMEOUT),
-        *(partial(page, url, "/metrics", BLOCKED_PROBE_TIMEOUT) for url in urls),
+        *(partial(page, url, METRICS, BLOCKED_PROBE_TIMEOUT) for url in urls),
     ]
     statuses, lists, *pages = scheduler.gather(requests)
     lists = successful(identity.reject_other_clusters(lists, check.cluster_id))
-    blocked = {}
+
+    found = {}
     for url, metrics in zip(urls, pages, strict=True):
-        local_id = parsing.read_local_id(metrics.body)
-        member_id = parsing.hex_id(lists[url].header.member_id) if url in lists else local_id
+        member_id = parsing.responder_id(lists[url]) if url in lists else parsing.read_local_id(metrics.body)
         if check.speaks_for(url, member_id) and has_kind(statuses[url], Kind.DeadlineExceeded):
             # For a distant member, the probe's timeout is too short for `/metrics`, so retry with the normal one.
-            body = page(url, "/metrics", PAGE_TIMEOUT).body if metrics.timed_out else metrics.body
+            body = page(url, METRICS, PAGE_TIMEOUT).body if metrics.timed_out else metrics.body
             # If the URL is a load balancer's, the metrics may have come from a different member.
             is_own = parsing.read_local_id(body) in ("", member_id)
             is_defragmenting = parsing.read_is_defragmenting(body) if is_own else None
-            if is_defragmenting is not None or member_id not in blocked:  # keep what another of its URLs has shown
-                blocked[member_id] = Blocked(url, is_defragmenting)
-    return blocked, bool(successful(statuses))
+            if is_defragmenting is not None or member_id not in found:  # keep what another of its URLs has shown
+                found[member_id] = Blocked(url, is_defragmenting)
+    unresponsive_ids = check.matches.unresponsive.keys() - check.scope.avoid
+    blocked = {i: member for i, member in found.items() if i in unresponsive_ids}
+    return BlockedProbe(blocked, has_missed_member=bool(successful(statuses)))
 
 
 def find_listening(
@@ -105,14 +114,15 @@ def find_listening(
     last known there. An open port is attributed to a voter if it advertises the URL or was last known there. If a URL
     has no known owner, it could belong to any of these voters, so it is attributed to all of them.
     """
-    candidates = {
-        m.id: {url for url in failed_urls if url in m.client_urls or owners.get(url, m.id) == m.id}
-        for m in status.voters_in(State.UNKNOWN, State.UP_VIA_LEADER)
-        if m.id not in status.statuses
-    }
-    urls = sorted(set().union(*candidates.values()))
-    open_urls = set(compress(urls, scheduler.gather(partial(accepts, url, CONNECT_TIMEOUT) for url in urls)))
-    return tuple(member_id for member_id, own_urls in candidates.items() if own_urls & open_urls)
+
+    def may_belong_to(member: Member, url: str) -> bool:
+        return url in member.client_urls or url not in owners or owners[url] == member.id
+
+    unresponsive = [m for m in status.voters_in(State.UNKNOWN, State.UP_VIA_LEADER) if m.id not in status.statuses]
+    urls = sorted({url for url in failed_urls for m in unresponsive if may_belong_to(m, url)})
+    is_open = scheduler.gather(partial(accepts, url, CONNECT_TIMEOUT) for url in urls)
+    open_urls = list(compress(urls, is_open))
+    return tuple(m.id for m in unresponsive if any(may_belong_to(m, url) for url in open_urls))
 
 
 @dataclass(frozen=True)
@@ -122,7 +132,17 @@ class Traffic:
     leader: str
     term: int
     received: float
-    since: float
+    #: Left out of comparisons, so that two readings are equal if nothing has arrived between them.
+    since: float = field(compare=False)
+
+
+class Contact(NamedTuple):
+    """The result of a `ContactCheck`, as member IDs."""
+
+    #: The voters that have acknowledged a new entry.
+    acknowledged: set[str]
+    #: The members from which the leader receives nothing.
+    silent: set[str]
 
 
 class ContactCheck:
@@ -133,23 +153,21 @@ class ContactCheck:
     state does not distinguish these cases: a frozen member stays in StateReplicate, and a slow one falls back to
     StateProbe.
 
-    `progress` and `metrics` read the leader's `/debug/vars` and `/metrics`, and `commit` appends a raft entry.
-    `traffic` is updated in place and outlives the check, so that the next check need not wait again for a member that
-    has already been silent for long enough.
+    `leader_page` reads a path from the leader, and `commit` appends a raft entry. `traffic` is updated in place and
+    outlives the check, so that the next check need not wait again for a member that has already been silent for long
+    enough.
     """
 
     def __init__(
         self,
         status: ClusterStatus,
-        progress: Callable[[], dict[str, RaftProgress]],
-        metrics: Callable[[], bytes],
+        leader_page: Callable[[str], Page],
         commit: Callable[[], None],
         scheduler: Scheduler,
         traffic: dict[str, Traffic],
     ) -> None:
         self._status = status
-        self._progress = progress
-        self._metrics = metrics
+        self._leader_page = leader_page
         self._commit = commit
         self._scheduler = scheduler
         self._traffic = traffic
@@ -162,34 +180,42 @@ class ContactCheck:
         A member that is receiving a snapshot acknowledges no entries, so it is skipped. So is a learner that has not
         started or is replicating: every join polls in those phases, and the check would slow down each poll.
         """
-        states = ("StateProbe",) if member.is_learner else ("StateProbe", "StateReplicate")
         progress = self._status.progress.get(member.id)
-        return (
-            self._status.state(member) is State.UNKNOWN
-            and progress is not None
-            and progress.state in states
-            and (not member.is_learner or bool(member.name or progress.match))
-        )
+        if progress is None or self._status.state(member) is not State.UNKNOWN:
+            return False
+        if member.is_learner:
+            has_started = bool(member.name or progress.match)
+            return has_started and progress.state == "StateProbe"
+        return progress.state in ("StateProbe", "StateReplicate")
 
-    def run(self) -> tuple[set[str], set[str]]:
-        """Return the IDs of the voters that have acknowledged a new entry, and those of the silent members."""
+    def run(self) -> Contact:
+        """Ask the leader. This may commit a raft entry, and wait for up to SILENCE_PERIOD."""
         if not self._members or self._status.leader not in self._status.progress:
-            return set(), set()
+            return Contact(acknowledged=set(), silent=set())
         periods = self._read_traffic()
         silent = _expired(periods)
-        # Wait for each voter that is not yet known to be silent. Wait for a learner only if that takes no longer than
-        # DISCONNECTED_SILENCE_PERIOD, as when the leader has no connection to it.
-        pending = {
-            m.id: periods.get(m.id, SILENCE_PERIOD)
-            for m in self._members
-            if m.id not in silent and (not m.is_learner or periods.get(m.id, inf) <= DISCONNECTED_SILENCE_PERIOD)
-        }
+        pending = self._periods_to_wait(periods, silent)
         if not pending or not self._commit_if_replicating(pending):
-            return set(), silent
+            return Contact(acknowledged=set(), silent=silent)
         acknowledged, is_still_leader = self._wait_for_acknowledgements(pending)
         if pending.keys() - acknowledged and is_still_leader:
             silent = _expired(self._read_traffic())
-        return acknowledged, silent - acknowledged
+        return Contact(acknowledged, silent - acknowledged)
+
+    def _periods_to_wait(self, periods: Mapping[str, float], silent: Collection[str]) -> dict[str, float]:
+        """
+        Return for how many seconds to wait for each member that is not yet known to be silent, by member ID.
+
+        A learner is included only if that takes no longer than DISCONNECTED_SILENCE_PERIOD, as when the leader has no
+        connection to it.
+        """
+        pending = {}
+        for member in self._members:
+            period = periods.get(member.id, SILENCE_PERIOD)
+            is_worth_waiting = not member.is_learner or period <= DISCONNECTED_SILENCE_PERIOD
+            if member.id not in silent and is_worth_waiting:
+                pending[member.id] = period
+        return pending
 
     def _commit_if_replicating(self, member_ids: Collection[str]) -> bool:
         """Commit an entry if the leader would send it to any of these members. Return False if that has failed."""
@@ -206,13 +232,17 @@ class ContactCheck:
 
         Return the IDs of the voters that have, and whether the leader still leads.
         """
-        status, acknowledged = self._status, set[str]()
-        voter_ids, last_index = periods.keys() & {m.id for m in status.voters}, status.progress[status.leader].match
-        started, interval = self._scheduler.now(), MIN_POLL_INTERVAL
+        status = self._status
+        voter_ids = periods.keys() & {m.id for m in status.voters}
+        last_index = status.progress[status.leader].match
+        acknowledged: set[str] = set()
+        started = self._scheduler.now()
+        interval = MIN_POLL_INTERVAL
         while True:
-            remaining = started + max(periods[i] for i in periods.keys() - acknowledged) - self._scheduler.now()
+            longest_period = max(periods[i] for i in periods.keys() - acknowledged)
+            remaining = started + longest_period - self._scheduler.now()
             self._scheduler.sleep(max(0.0, min(interval, remaining)))
-            progress = self._progress()
+            progress = parsing.read_progress(self._leader_page(DEBUG_VARS).body)
             acknowledged |= {i for i in voter_ids & progress.keys() if progress[i].match > last_index}
             if remaining <= interval or acknowledged == periods.keys():
                 return acknowledged, status.leader in progress  # only a leader reports any progress
@@ -224,17 +254,19 @@ class ContactCheck:
 
         The value is 0 or less for a member that is already silent. The result is empty without the leader's `/metrics`.
         """
-        status, asked_at = self._status, self._scheduler.now()
-        page = self._metrics()
+        status = self._status
+        asked_at = self._scheduler.now()
+        page = self._leader_page(METRICS).body
         connected = parsing.read_active_peers(status.leader, page)
         if connected is None:
             return {}
-        received, remaining = parsing.read_received_bytes(page), {}
+        received = parsing.read_received_bytes(page)
+        remaining = {}
         for member in self._members:
             latest = Traffic(status.leader, status.term, received.get(member.id, 0), self._scheduler.now())
-            known = self._traffic.get(member.id, latest)
-            is_unchanged = (known.leader, known.term, known.received) == (latest.leader, latest.term, latest.received)
-            self._traffic[member.id] = traffic = known if is_unchanged else latest
+            known = self._traffic.get(member.id)
+            traffic = known if known == latest else latest
+            self._traffic[member.id] = traffic
             is_connected = member.id in connected or status.raft_state(member.id) != "StateProbe"
             period = SILENCE_PERIOD if is_connected else DISCONNECTED_SILENCE_PERIOD
             remaining[member.id] = round(period - max(0.0, asked_at - traffic.since), 3)

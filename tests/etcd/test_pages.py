@@ -12,7 +12,7 @@ from threading import Event, Thread
 import pytest
 from stub_members import StubMember, client, stub_voter
 
-from memberflow.etcd import client as client_module
+from memberflow.etcd import member_certificates
 from memberflow.etcd.client import EtcdClient
 from memberflow.etcd.stubs import rpc_pb2
 from memberflow.local.etcd_cluster import bootstrap, kill_all
@@ -71,7 +71,7 @@ def test_name_whose_first_address_drops_packets_is_reachable(tls, monkeypatch):
 
 def test_peer_certificate_is_read_hourly_and_before_a_warning(secure, monkeypatch):
     """A peer port logs every handshake without a peer certificate. Nothing else appears in the log."""
-    monkeypatch.setattr(client_module, "CONNECT_DEADLINE", 30)  # a handshake that times out would change the count
+    monkeypatch.setattr(member_certificates, "HANDSHAKE_TIMEOUT", 30)  # a timeout would change the count
     secure.start()
     etcd, log = EtcdClient(secure.access), secure.members[-1].directory / "etcd.log"
     peer_urls, offset = [secure.members[-1].peer_url], len(log.read_text())
@@ -95,7 +95,7 @@ def test_peer_certificate_is_read_hourly_and_before_a_warning(secure, monkeypatc
     secure.issue("member", datetime.now(UTC) + timedelta(days=9))
     assert len(etcd.expiring_certificates()) == 3, "only the client URLs are read again"
     with monkeypatch.context() as patch:
-        patch.setattr(client_module, "PEER_CERTIFICATE_MAX_AGE", 0)
+        patch.setattr(member_certificates, "PEER_CERTIFICATE_MAX_AGE", 0)
         assert len(etcd.expiring_certificates()) == 6
     secure.issue("member", datetime.now(UTC) + timedelta(days=99))
     assert etcd.expiring_certificates() == ()
