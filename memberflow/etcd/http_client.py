@@ -46,7 +46,9 @@ class HttpClient:
     """Sends requests to one endpoint, and reuses its connections until it is garbage collected. Thread-safe."""
 
     def __init__(self, host: str, port: int, context: ssl.SSLContext | None) -> None:
-        self._origin = f"{'https' if context else 'http'}://{f'[{host}]' if ':' in host else host}:{port}"
+        scheme = "https" if context else "http"
+        url_host = f"[{host}]" if ":" in host else host
+        self._origin = f"{scheme}://{url_host}:{port}"
         self._context = context
         self._session: aiohttp.ClientSession | None = None
 
@@ -81,16 +83,22 @@ class HttpClient:
 
 async def _read_body(response: aiohttp.ClientResponse) -> bytes:
     body = bytearray()
-    while len(body) <= MAX_PAGE_BYTES and (chunk := await response.content.readany()):
+    while chunk := await response.content.readany():
         body += chunk
-    if len(body) <= MAX_PAGE_BYTES and response.headers.get("Content-Encoding") == "gzip":
-        decompressor = zlib.decompressobj(16 + zlib.MAX_WBITS)
-        body[:] = decompressor.decompress(body, MAX_PAGE_BYTES + 1)
-        if len(body) <= MAX_PAGE_BYTES and not decompressor.eof:
-            raise zlib.error("truncated")
+        _check_size(body)
+    if response.headers.get("Content-Encoding") != "gzip":
+        return bytes(body)
+    decompressor = zlib.decompressobj(16 + zlib.MAX_WBITS)
+    decompressed = decompressor.decompress(body, MAX_PAGE_BYTES + 1)
+    _check_size(decompressed)
+    if not decompressor.eof:
+        raise zlib.error("truncated")
+    return decompressed
+
+
+def _check_size(body: bytes | bytearray) -> None:
     if len(body) > MAX_PAGE_BYTES:
         raise OSError(f"the response exceeds {MAX_PAGE_BYTES} bytes")
-    return bytes(body)
 
 
 class _Connector(aiohttp.TCPConnector):
@@ -107,7 +115,9 @@ class _Connector(aiohttp.TCPConnector):
 
     async def connect(self, *args: Any, **kwargs: Any) -> Connection:
         connection = await super().connect(*args, **kwargs)
-        if (transport := connection.transport) and (handler := connection.protocol) is not None:
+        transport = connection.transport
+        handler = connection.protocol
+        if transport and handler is not None:
             transport.set_protocol(handler)
             connection.add_callback(partial(transport.set_protocol, _Idle(transport, handler)))
         return connection
@@ -117,7 +127,8 @@ class _Idle(asyncio.Protocol):
     """Closes a connection on which anything arrives between requests, as Go's HTTP client does."""
 
     def __init__(self, transport: asyncio.Transport, handler: asyncio.Protocol) -> None:
-        self._transport, self._handler = transport, handler
+        self._transport = transport
+        self._handler = handler
 
     def data_received(self, data: bytes) -> None:
         self._transport.abort()

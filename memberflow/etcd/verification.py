@@ -71,7 +71,9 @@ def presented_chain(connection: ssl.SSLObject | ssl.SSLSocket) -> list[x509.Cert
     # `get_unverified_chain` is public only since Python 3.13.
     sent = connection._sslobj.get_unverified_chain() or ()  # type: ignore[union-attr]  # noqa: SLF001
     chain = [read_certificate(ssl.PEM_cert_to_DER_cert(certificate.public_bytes())) for certificate in sent]
-    return list(filter(None, chain)) if chain and chain[0] else []
+    if not chain or chain[0] is None:
+        return []
+    return [certificate for certificate in chain if certificate]
 
 
 def verify_server(chain: Sequence[x509.Certificate], host: str, authorities: Sequence[x509.Certificate]) -> None:
