@@ -16,8 +16,8 @@ import grpc
 import trustme
 
 from memberflow.etcd.client import EtcdClient
-from memberflow.etcd.connection import http_get, tls_context
 from memberflow.etcd.stubs import rpc_pb2, rpc_pb2_grpc
+from memberflow.etcd.transport.connection import http_get, tls_context
 from memberflow.local.etcd_cluster import LocalMember, kill_all
 from memberflow.membership.etcd import ConnectionConfig
 from support.harness.auth import PASSWORD

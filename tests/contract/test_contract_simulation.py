@@ -8,10 +8,10 @@ import pytest
 
 from memberflow.etcd import parsing
 from memberflow.etcd.client import EtcdClient, SharedState
-from memberflow.etcd.errors import is_timeout
-from memberflow.etcd.reads import LINEARIZABLE_LIST_REQUEST, LOCAL_LIST_REQUEST, STATUS_REQUEST
-from memberflow.etcd.rpc import RpcClient
+from memberflow.etcd.evidence.reads import LINEARIZABLE_LIST_REQUEST, LOCAL_LIST_REQUEST, STATUS_REQUEST
 from memberflow.etcd.stubs import rpc_pb2
+from memberflow.etcd.transport.errors import is_timeout
+from memberflow.etcd.transport.rpc import RpcClient
 from memberflow.membership.etcd import ConnectionConfig
 from memberflow.membership.reasons.etcd_errors import EtcdError
 from support.faults.disks import applying_its_log, defragmenting, diverge, hung_disk

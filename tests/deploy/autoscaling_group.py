@@ -27,8 +27,8 @@ from docker.errors import APIError
 from docker.models.containers import Container
 from provisioning import EXAMPLES, run
 
-from memberflow.etcd.connection import etcd3
 from memberflow.etcd.stubs import rpc_pb2
+from memberflow.etcd.transport.connection import etcd3
 from memberflow.local.processes import ChildProcess, clean_environment
 from support.faults.disks import held_syscalls
 from support.harness.command import CommandResult, eventually

@@ -16,7 +16,7 @@ from docker import DockerClient
 from docker.models.containers import Container
 from provisioning import run
 
-from memberflow.etcd.connection import etcd3
+from memberflow.etcd.transport.connection import etcd3
 from memberflow.local.temporal_server import database_args
 from support.harness.command import CommandResult, eventually
 from support.harness.containers import temporal_container_settings

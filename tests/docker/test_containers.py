@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from memberflow.etcd.connection import etcd3
+from memberflow.etcd.transport.connection import etcd3
 from support.harness.core import eventually
 from support.harness.etcd_tools import skip_unavailable
 

@@ -19,10 +19,10 @@ from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 from stub_members import client, try_check_status
 
-from memberflow.etcd.certificates import is_rejected_as_expired
-from memberflow.etcd.connection import verified_get
-from memberflow.etcd.connection_pool import MIN_CONNECTION_AGE
-from memberflow.etcd.verification import matching_name
+from memberflow.etcd.transport.certificates import is_rejected_as_expired
+from memberflow.etcd.transport.connection import verified_get
+from memberflow.etcd.transport.connection_pool import MIN_CONNECTION_AGE
+from memberflow.etcd.transport.verification import matching_name
 from memberflow.membership.etcd import ConnectionConfig
 from memberflow.membership.reasons.errors import ClusterUnreachable
 from support.harness.command import eventually

@@ -11,8 +11,8 @@ import pytest
 from stub_members import stub_voter
 
 from memberflow.etcd.client import EtcdClient
-from memberflow.etcd.connection import host_and_port
-from memberflow.etcd.connection_pool import MIN_CONNECTION_AGE
+from memberflow.etcd.transport.connection import host_and_port
+from memberflow.etcd.transport.connection_pool import MIN_CONNECTION_AGE
 from memberflow.local.etcd_cluster import bootstrap
 from memberflow.local.processes import free_port
 from memberflow.membership.etcd import ConnectionConfig

@@ -6,8 +6,8 @@ from pathlib import Path
 
 from stub_members import client
 
-from memberflow.etcd import connection, connection_pool, http_client
 from memberflow.etcd.client import EtcdClient
+from memberflow.etcd.transport import connection, connection_pool, http_client
 from memberflow.membership.etcd import ConnectionConfig
 from support.harness.command import eventually
 

@@ -11,8 +11,8 @@ from dataclasses import dataclass
 import grpc
 import pytest
 
-from memberflow.etcd.connection import etcd3
 from memberflow.etcd.stubs import rpc_pb2
+from memberflow.etcd.transport.connection import etcd3
 from memberflow.local import loopback
 from memberflow.local.etcd_cluster import LocalMember, bootstrap, kill_all
 from support.harness.core import MIN_PEER_CONNECTION_AGE, eventually

@@ -9,8 +9,8 @@ from threading import Event
 import pytest
 from stub_members import StubMember
 
-from memberflow.etcd import status_check
 from memberflow.etcd.client import EtcdClient
+from memberflow.etcd.evidence import status_check
 from memberflow.etcd.stubs import rpc_pb2
 from memberflow.membership.etcd import ConnectionConfig
 from memberflow.membership.reasons.errors import WrongCluster

@@ -12,8 +12,8 @@ from threading import Event, Thread
 import pytest
 from stub_members import StubMember, client, stub_voter
 
-from memberflow.etcd import member_certificates
 from memberflow.etcd.client import EtcdClient
+from memberflow.etcd.evidence import member_certificates
 from memberflow.etcd.stubs import rpc_pb2
 from memberflow.local.etcd_cluster import bootstrap, kill_all
 from memberflow.local.processes import free_port

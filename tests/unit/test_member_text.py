@@ -13,10 +13,10 @@ from hypothesis import strategies as st
 from status_builders import cluster, context, learner, removal_checks, verdicts, voter
 
 from memberflow.etcd import parsing
-from memberflow.etcd.certificates import format_name
-from memberflow.etcd.connection import describe_error
-from memberflow.etcd.errors import classify_error
 from memberflow.etcd.stubs import rpc_pb2
+from memberflow.etcd.transport.certificates import format_name
+from memberflow.etcd.transport.connection import describe_error
+from memberflow.etcd.transport.errors import classify_error
 from memberflow.membership.diagnosis.peers import member_update_command
 from memberflow.membership.diagnosis.quorum_loss import quorum_loss_error
 from memberflow.membership.diagnosis.wording import hint_for_foreign_learner

@@ -15,9 +15,10 @@ from google.protobuf.message import DecodeError
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
-from memberflow.etcd import certificates, parsing
-from memberflow.etcd.errors import classify_error
+from memberflow.etcd import parsing
 from memberflow.etcd.stubs import rpc_pb2
+from memberflow.etcd.transport import certificates
+from memberflow.etcd.transport.errors import classify_error
 
 PAGE_PARSERS = {
     name: function

@@ -11,7 +11,7 @@ outcome of the last successful change. Without either, it is the cluster to whic
    those of the last successful change.
 4. A running change or apply stays with the cluster of its first status check, and so do the changes of that apply.
 
-`activities/identity.py` looks up the recorded ID and connects, and `etcd/identity.py` reads the IDs in etcd's
+`activities/identity.py` looks up the recorded ID and connects, and `etcd/evidence/identity.py` reads the IDs in etcd's
 responses. An ID cannot tell apart the halves of a cluster that --force-new-cluster has split. Only their member lists
 can, which is why a worker's first status check waits for every endpoint.
 """

@@ -7,8 +7,8 @@ from contextlib import closing
 from threading import Event, Thread
 from typing import Any
 
-from memberflow.etcd.connection import etcd3
 from memberflow.etcd.stubs import rpc_pb2
+from memberflow.etcd.transport.connection import etcd3
 from support.harness.core import Cluster
 
 PREFIX = "chaos/"

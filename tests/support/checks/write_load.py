@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from threading import Event, Thread
 from typing import Self
 
-from memberflow.etcd.connection import etcd3
+from memberflow.etcd.transport.connection import etcd3
 from support.harness.core import Cluster
 
 INTERVAL = 1 / 50

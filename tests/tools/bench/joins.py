@@ -19,8 +19,8 @@ import grpc
 
 from memberflow.client.connect import workflow_pollers
 from memberflow.client.start import start
-from memberflow.etcd.connection import etcd3
 from memberflow.etcd.stubs import rpc_pb2
+from memberflow.etcd.transport.connection import etcd3
 from memberflow.local.etcd_cluster import LocalMember
 from memberflow.payloads.queues import TASK_QUEUE
 from memberflow.payloads.requests import JoinRequest

@@ -12,7 +12,7 @@ from threading import Event, Thread
 
 import grpc
 
-from memberflow.etcd.connection import etcd3
+from memberflow.etcd.transport.connection import etcd3
 
 PUTS_PER_SECOND = 50
 # The timeout of a put, in seconds. It is etcdctl's default.

@@ -11,13 +11,13 @@ from collections.abc import Callable, Iterable
 from math import inf
 from typing import Any
 
-from memberflow.etcd.auth import Authenticator
 from memberflow.etcd.client import EtcdClient, SharedState
-from memberflow.etcd.connection_pool import ConnectionPool
-from memberflow.etcd.errors import Responses
-from memberflow.etcd.rpc import Page
 from memberflow.etcd.scheduler import Scheduler
 from memberflow.etcd.stubs import rpc_pb2
+from memberflow.etcd.transport.auth import Authenticator
+from memberflow.etcd.transport.connection_pool import ConnectionPool
+from memberflow.etcd.transport.errors import Responses
+from memberflow.etcd.transport.rpc import Page
 from memberflow.membership.etcd import ConnectionConfig
 from memberflow.membership.reasons.etcd_errors import EtcdError, Kind
 from tools.model_check import oracle

@@ -18,11 +18,11 @@ from typing import NamedTuple, TypeGuard
 
 import grpc
 
-from memberflow.etcd.connection import REQUIRE_LEADER
-from memberflow.etcd.connection_pool import ConnectionPool
-from memberflow.etcd.errors import Responses, from_rpc
 from memberflow.etcd.parsing import hex_id
 from memberflow.etcd.stubs import rpc_pb2
+from memberflow.etcd.transport.connection import REQUIRE_LEADER
+from memberflow.etcd.transport.connection_pool import ConnectionPool
+from memberflow.etcd.transport.errors import Responses, from_rpc
 from memberflow.membership.etcd import ConnectionConfig
 from memberflow.membership.reasons.errors import InvalidConfiguration, MemberflowError
 from memberflow.membership.reasons.etcd_errors import AUTH_ERRORS, EtcdError, Kind, has_kind, is_permanent

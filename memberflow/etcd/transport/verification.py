@@ -24,7 +24,7 @@ from cryptography import x509
 from cryptography.x509.oid import ExtendedKeyUsageOID
 from cryptography.x509.verification import Criticality, ExtensionPolicy, PolicyBuilder, Store, VerificationError
 
-from memberflow.etcd.certificates import get_extension, read_certificate
+from memberflow.etcd.transport.certificates import get_extension, read_certificate
 from memberflow.membership.reasons.escaping import sanitize_prose
 
 

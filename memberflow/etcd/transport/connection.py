@@ -16,9 +16,9 @@ from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding
 
 from memberflow.etcd import stubs
-from memberflow.etcd.certificates import ENCRYPTED_KEY, read_authorities, read_trusted_certificates
-from memberflow.etcd.http_client import HttpClient, Response, open_socket
-from memberflow.etcd.verification import FallbackContext, matching_name, presented_chain
+from memberflow.etcd.transport.certificates import ENCRYPTED_KEY, read_authorities, read_trusted_certificates
+from memberflow.etcd.transport.http_client import HttpClient, Response, open_socket
+from memberflow.etcd.transport.verification import FallbackContext, matching_name, presented_chain
 from memberflow.membership.etcd import ConnectionConfig
 from memberflow.membership.reasons.errors import InvalidConfiguration
 from memberflow.membership.reasons.escaping import sanitize_prose

@@ -5,8 +5,8 @@ from __future__ import annotations
 import time
 from collections.abc import Iterable
 
-from memberflow.etcd.connection import IDLE_TIMEOUT, Connection
-from memberflow.etcd.diagnostics import check_certificate
+from memberflow.etcd.transport.connection import IDLE_TIMEOUT, Connection
+from memberflow.etcd.transport.diagnostics import check_certificate
 from memberflow.membership.etcd import ConnectionConfig
 from memberflow.membership.names import try_parse_url
 

@@ -11,9 +11,9 @@ from pathlib import Path
 from socket import getaddrinfo
 
 from memberflow.etcd import parsing
-from memberflow.etcd.connection import describe_error, verified_get
-from memberflow.etcd.pages import Pages
-from memberflow.etcd.rpc import PAGE_TIMEOUT
+from memberflow.etcd.evidence.pages import Pages
+from memberflow.etcd.transport.connection import describe_error, verified_get
+from memberflow.etcd.transport.rpc import PAGE_TIMEOUT
 from memberflow.membership.etcd import ConnectionConfig
 from memberflow.membership.reasons.etcd_errors import EtcdError, Kind
 from memberflow.threads import in_background

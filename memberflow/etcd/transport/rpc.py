@@ -9,11 +9,11 @@ from typing import Any, NamedTuple, TypeVar
 
 import grpc
 
-from memberflow.etcd.auth import Authenticator, Issuers, Token, asks_for_token, untrusted_url_error
-from memberflow.etcd.connection import MAX_ROUND_TRIP, REQUIRE_LEADER, Connection, accepts_connections
-from memberflow.etcd.connection_pool import ConnectionPool
-from memberflow.etcd.diagnostics import DIAGNOSIS_DEADLINE, diagnose, needs_diagnosis
-from memberflow.etcd.errors import Responses, from_rpc, is_timeout
+from memberflow.etcd.transport.auth import Authenticator, Issuers, Token, asks_for_token, untrusted_url_error
+from memberflow.etcd.transport.connection import MAX_ROUND_TRIP, REQUIRE_LEADER, Connection, accepts_connections
+from memberflow.etcd.transport.connection_pool import ConnectionPool
+from memberflow.etcd.transport.diagnostics import DIAGNOSIS_DEADLINE, diagnose, needs_diagnosis
+from memberflow.etcd.transport.errors import Responses, from_rpc, is_timeout
 from memberflow.membership.etcd import ConnectionConfig
 from memberflow.membership.reasons.errors import MemberflowError
 from memberflow.membership.reasons.etcd_errors import EtcdError, Kind, has_kind

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Collection
 
-from memberflow.etcd.status_check import CheckResult
+from memberflow.etcd.evidence.status_check import CheckResult
 
 
 def find_suspects(result: CheckResult, raft_ids: Collection[str]) -> frozenset[str]:

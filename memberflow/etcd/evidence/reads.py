@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from typing import Any
 
-from memberflow.etcd.errors import Responses
 from memberflow.etcd.stubs import rpc_pb2
+from memberflow.etcd.transport.errors import Responses
 from memberflow.membership.reasons.errors import MemberflowError
 from memberflow.membership.reasons.etcd_errors import Kind, has_kind
 

@@ -15,9 +15,9 @@ from collections.abc import Collection
 from dataclasses import replace
 from typing import Any
 
-from memberflow.etcd import identity, parsing
-from memberflow.etcd.errors import is_timeout
-from memberflow.etcd.reads import (
+from memberflow.etcd import parsing
+from memberflow.etcd.evidence import identity
+from memberflow.etcd.evidence.reads import (
     ALARM_LIST_REQUEST,
     LINEARIZABLE_LIST_REQUEST,
     REQUEST_TIMEOUT,
@@ -27,6 +27,7 @@ from memberflow.etcd.reads import (
     successful,
 )
 from memberflow.etcd.scheduler import Scheduler
+from memberflow.etcd.transport.errors import is_timeout
 from memberflow.membership.model.revisions import find_revision_conflicts
 from memberflow.membership.model.status import ClusterStatus, Health, MemberStatus
 from memberflow.membership.reasons.errors import ClusterUnreachable, MemberflowError, WrongMember

@@ -15,10 +15,10 @@ from dataclasses import dataclass, replace
 from functools import cached_property, partial
 from typing import Any
 
-from memberflow.etcd import agreement, identity, parsing
-from memberflow.etcd.agreement import Matches, ServedList
-from memberflow.etcd.errors import Responses, is_rejection, is_timeout
-from memberflow.etcd.reads import (
+from memberflow.etcd import parsing
+from memberflow.etcd.evidence import agreement, identity
+from memberflow.etcd.evidence.agreement import Matches, ServedList
+from memberflow.etcd.evidence.reads import (
     LINEARIZABLE_LIST_REQUEST,
     LOCAL_LIST_REQUEST,
     REQUEST_TIMEOUT,
@@ -29,9 +29,10 @@ from memberflow.etcd.reads import (
     successful,
     urls_without_quorum,
 )
-from memberflow.etcd.rpc import MAX_URLS
+from memberflow.etcd.evidence.topology import Topology
 from memberflow.etcd.scheduler import Scheduler
-from memberflow.etcd.topology import Topology
+from memberflow.etcd.transport.errors import Responses, is_rejection, is_timeout
+from memberflow.etcd.transport.rpc import MAX_URLS
 from memberflow.membership.diagnosis.quorum_loss import quorum_loss_error
 from memberflow.membership.diagnosis.wording import LATENCY_LIMIT
 from memberflow.membership.model.status import ClusterStatus, Member

@@ -9,10 +9,10 @@ from typing import NamedTuple
 
 from cryptography.x509 import Certificate
 
-from memberflow.etcd.certificates import describe_expiry, describe_issuer, is_rejected_as_expired
-from memberflow.etcd.diagnostics import peek_certificate
-from memberflow.etcd.rpc import MAX_URLS
 from memberflow.etcd.scheduler import Scheduler
+from memberflow.etcd.transport.certificates import describe_expiry, describe_issuer, is_rejected_as_expired
+from memberflow.etcd.transport.diagnostics import peek_certificate
+from memberflow.etcd.transport.rpc import MAX_URLS
 from memberflow.membership.etcd import ConnectionConfig
 from memberflow.membership.model.status import Member
 from memberflow.membership.reasons.codes import Code

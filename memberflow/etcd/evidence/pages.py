@@ -12,8 +12,8 @@ from functools import partial
 from typing import NamedTuple
 
 from memberflow.etcd import parsing
-from memberflow.etcd.rpc import PAGE_TIMEOUT, Page, RpcClient
 from memberflow.etcd.scheduler import Scheduler
+from memberflow.etcd.transport.rpc import PAGE_TIMEOUT, Page, RpcClient
 from memberflow.membership.model.status import ClusterStatus, Connectivity, Member, State
 from memberflow.membership.model.versions import may_list_learner_as_voter
 

@@ -18,7 +18,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.verification import VerificationError
 
-from memberflow.etcd.certificates import (
+from memberflow.etcd.transport.certificates import (
     format_name,
     get_extension,
     inspect_files,
@@ -28,7 +28,7 @@ from memberflow.etcd.certificates import (
     read_authorities,
     subject_alt_names,
 )
-from memberflow.etcd.connection import (
+from memberflow.etcd.transport.connection import (
     Connection,
     describe_error,
     fetch_certificates,
@@ -36,8 +36,8 @@ from memberflow.etcd.connection import (
     tls_context,
     verified_get,
 )
-from memberflow.etcd.errors import ConnectionRejected, ConnectTimeout
-from memberflow.etcd.verification import matching_name, verify_server
+from memberflow.etcd.transport.errors import ConnectionRejected, ConnectTimeout
+from memberflow.etcd.transport.verification import matching_name, verify_server
 from memberflow.membership.etcd import ConnectionConfig
 from memberflow.membership.reasons.errors import InvalidConfiguration, MemberflowError
 from memberflow.membership.reasons.escaping import sanitize_prose

@@ -13,12 +13,13 @@ from functools import partial
 from itertools import compress
 from typing import Any, NamedTuple
 
-from memberflow.etcd import identity, parsing
-from memberflow.etcd.pages import DEBUG_VARS, METRICS
-from memberflow.etcd.reads import LOCAL_LIST_REQUEST, STATUS_REQUEST, ReadFunction, successful
-from memberflow.etcd.rpc import PAGE_TIMEOUT, Page
+from memberflow.etcd import parsing
+from memberflow.etcd.evidence import identity
+from memberflow.etcd.evidence.pages import DEBUG_VARS, METRICS
+from memberflow.etcd.evidence.reads import LOCAL_LIST_REQUEST, STATUS_REQUEST, ReadFunction, successful
+from memberflow.etcd.evidence.status_check import CheckResult
 from memberflow.etcd.scheduler import Scheduler
-from memberflow.etcd.status_check import CheckResult
+from memberflow.etcd.transport.rpc import PAGE_TIMEOUT, Page
 from memberflow.membership.model.status import ClusterStatus, Member, State
 from memberflow.membership.reasons.errors import MemberflowError
 from memberflow.membership.reasons.etcd_errors import Kind, has_kind

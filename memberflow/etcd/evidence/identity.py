@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Collection
 from functools import partial
 
-from memberflow.etcd.auth import Issuers, Token
-from memberflow.etcd.errors import Responses
+from memberflow.etcd.evidence.reads import STATUS_REQUEST
 from memberflow.etcd.parsing import hex_id
-from memberflow.etcd.reads import STATUS_REQUEST
-from memberflow.etcd.rpc import RpcClient
 from memberflow.etcd.scheduler import Scheduler
+from memberflow.etcd.transport.auth import Issuers, Token
+from memberflow.etcd.transport.errors import Responses
+from memberflow.etcd.transport.rpc import RpcClient
 from memberflow.membership.etcd import ConnectionConfig
 from memberflow.membership.model.status import ClusterStatus
 from memberflow.membership.names import parse_url

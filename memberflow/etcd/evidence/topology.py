@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, field
 
-from memberflow.etcd.errors import Responses
+from memberflow.etcd.transport.errors import Responses
 from memberflow.membership.reasons.errors import MemberflowError
 
 

@@ -1,0 +1,1 @@
+"""Sends requests to etcd: connections, TLS, authentication, and the causes of failures."""
