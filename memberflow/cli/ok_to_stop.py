@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
 from datetime import timedelta
 from typing import TYPE_CHECKING, Annotated
 
@@ -26,16 +25,14 @@ from memberflow.cli.terminal import (
     print_structured,
     reason_to_json,
 )
-from memberflow.client.errors import DONE, REFUSED, UNAVAILABLE, USAGE, CommandError
+from memberflow.client.errors import DONE, REFUSED, USAGE, CommandError
 from memberflow.membership.reasons.lists import join_words
 
 if TYPE_CHECKING:
     from temporalio.client import Client
 
-    from memberflow.membership.model.verdicts import Verdict, Wait
     from memberflow.membership.reasons.reason import Reason
     from memberflow.membership.rules.stop import StopRequest
-    from memberflow.payloads.inspection import Inspection
     from memberflow.settings import Settings
 
 
@@ -100,6 +97,7 @@ async def _wait_until_ok(request: StopRequest, timeout: float) -> list[Reason]:
     Raises CommandError if waiting cannot help, or after `timeout` seconds.
     """
     from memberflow.cli.gate import wait_at_gate
+    from memberflow.client.ok_to_stop import evaluate_ok_to_stop
     from memberflow.membership.model.verdicts import Refuse, Wait
     from memberflow.membership.reasons.failures import Failure
     from memberflow.membership.rules.stop import uptime_warnings
@@ -107,7 +105,7 @@ async def _wait_until_ok(request: StopRequest, timeout: float) -> list[Reason]:
     warnings: list[Reason] = []
 
     async def check(client: Client, settings: Settings) -> CommandError | None:
-        verdict, inspection = await _evaluate(client, settings, request)
+        verdict, inspection = await evaluate_ok_to_stop(client, settings, request)
         if not isinstance(verdict, Wait | Refuse):
             warnings.extend((*inspection.warnings, *uptime_warnings(inspection.status, request)))
             return None
@@ -121,44 +119,3 @@ async def _wait_until_ok(request: StopRequest, timeout: float) -> list[Reason]:
 
     await wait_at_gate(check, timeout)
     return warnings
-
-
-async def _evaluate(client: Client, settings: Settings, request: StopRequest) -> tuple[Verdict, Inspection]:
-    """Check the cluster once. Raises CommandError or RPCError if its status or its open changes cannot be read."""
-    from memberflow.client.changes import find_open_changes
-    from memberflow.client.inspect import inspect
-    from memberflow.membership.model.verdicts import Wait
-    from memberflow.membership.reasons.codes import Code
-    from memberflow.membership.reasons.failures import Failure
-    from memberflow.membership.rules.guards import evaluate_stop
-
-    # The changes are listed before the status check and the lock is read after it, to cover one that ends or starts.
-    changes, visibility_error = await find_open_changes(client, request.cluster)
-    inspection = await inspect(client, settings, request.cluster)
-    verdict, lock = evaluate_stop(inspection.status, replace(request, warnings=inspection.warnings)), inspection.lock
-    if getattr(verdict, "code", "") in (Failure.MEMBER_NOT_FOUND, Failure.AMBIGUOUS_MEMBER):
-        return verdict, inspection
-    if change_id := (lock and lock.holder) or next((change.workflow_id for change in changes), ""):
-        return _wait_for_change(request.cluster, change_id), inspection
-    if lock is None:
-        raise _lookup_error("the worker could not read the cluster lock from Temporal", Code.LOCK_UNKNOWN)
-    if visibility_error:
-        raise _lookup_error(visibility_error, Code.VISIBILITY_UNAVAILABLE)
-    if lock.in_grace_period:
-        message = "a change has just ended abruptly, and its last request may still reach etcd"
-        verdict = Wait(message, "this ends by itself within a minute", code=Code.LOCK_GRACE_PERIOD)
-    return verdict, inspection
-
-
-def _wait_for_change(cluster: str, workflow_id: str) -> Wait:
-    from memberflow.membership.model.verdicts import Wait
-    from memberflow.membership.reasons.codes import Code
-    from memberflow.payloads.ids import describe_change
-
-    hint = f"wait for it to finish: `memberflow watch {cluster}`"
-    return Wait(f"{describe_change(workflow_id)} is in progress", hint, code=Code.AWAITING_OTHER_CHANGE)
-
-
-def _lookup_error(cause: str, code: str) -> CommandError:
-    message = f"cannot tell whether a change is open: {cause} ({code})"
-    return CommandError(UNAVAILABLE, message, "check Temporal: `memberflow doctor`", code)

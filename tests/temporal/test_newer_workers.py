@@ -10,9 +10,8 @@ import pytest
 from temporalio import workflow
 from temporalio.worker import UnsandboxedWorkflowRunner, Worker
 
-from memberflow.cli.dry_run import fetch_apply_plan
 from memberflow.client.change_status import read_change_status
-from memberflow.client.inspect import probe
+from memberflow.client.inspect import fetch_apply_plan, probe
 from memberflow.payloads.apply import ApplyRequest
 from memberflow.payloads.ids import change_id
 from memberflow.settings import read_settings
