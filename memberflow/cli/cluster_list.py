@@ -94,7 +94,7 @@ async def _open_changes(client: Client, listing: ClusterList) -> dict[str, list[
         )
         return changes
     for run in reversed(runs):
-        known = changes.get(parse_change_id(run.workflow_id)[0])
+        known = changes.get(parse_change_id(run.workflow_id).cluster)
         if known is not None and run.workflow_id not in known:
             known.append(run.workflow_id)
     return changes

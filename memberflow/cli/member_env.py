@@ -87,13 +87,13 @@ class MemberEnvWriter:
     def is_added(self, status: ChangeStatus, name: str) -> bool:
         """Return whether the named member can be started: it has been added, and its env file, if any, is written."""
         change = self._source or status
-        is_joining = parse_change_id(change.run.workflow_id)[2] == name
+        is_joining = parse_change_id(change.run.workflow_id).member == name
         return is_joining and change.has_added and (name in self.written or name not in self.files)
 
     def added_outcome(self, status: ChangeStatus, name: str) -> Outcome:
         """Return the `added` outcome, for a caller that waits only until the member can be started."""
         change = self._source or status
-        cluster = parse_change_id(change.run.workflow_id)[0]
+        cluster = parse_change_id(change.run.workflow_id).cluster
         variables = describe_variables(cluster, name, self.files.get(name))
         deadline = f" by {change.start_deadline.format_time()}" if change.start_deadline else ""
         flags = "".join(f" and `{flag}`" for flag in _required_flags(change))

@@ -279,7 +279,7 @@ def format_outcome(outcome: Outcome) -> str:
 
 def describe_outcome(outcome: Outcome) -> str:
     """Describe an outcome: the result, followed by the reason for a failure or by the size of the cluster."""
-    kind, operation = outcome.outcome, parse_change_id(outcome.workflow_id)[1]
+    kind, operation = outcome.outcome, parse_change_id(outcome.workflow_id).operation
     change = describe_change(outcome.workflow_id)
     old = outcome.old_member or (outcome.member if operation == "remove" else "a member")
     if operation == "replace":

@@ -85,7 +85,7 @@ class Temporal:
         return (await self._connect()).get_workflow_handle(run.workflow_id, run_id=run.run_id or None)
 
     async def _read_request(self, run: RunRef) -> NewMemberRequest:
-        request_type = JoinRequest if parse_change_id(run.workflow_id)[1] == "join" else ReplaceRequest
+        request_type = JoinRequest if parse_change_id(run.workflow_id).operation == "join" else ReplaceRequest
         request = await read_change_request(await self._connect(), await self._handle(run))
         try:
             return request_type.model_validate(request)

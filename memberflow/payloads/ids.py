@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Literal
+from typing import Literal, NamedTuple
 
 from memberflow.membership.names import is_valid_name
 
@@ -36,10 +36,20 @@ def is_change_id(workflow_id: str) -> bool:
     return workflow_id == apply_id(cluster) or bool(operation_of(cluster, workflow_id))
 
 
-def parse_change_id(workflow_id: str) -> tuple[str, str, str]:
-    """Split a change's workflow ID into cluster, operation and member. The member is empty for an apply."""
+class ChangeId(NamedTuple):
+    """The parts of the workflow ID of a change or an apply."""
+
+    cluster: str
+    #: join, remove, replace or apply.
+    operation: str
+    #: For a replacement, the new member. Empty for an apply.
+    member: str
+
+
+def parse_change_id(workflow_id: str) -> ChangeId:
+    """Split the workflow ID of a change or an apply into its parts."""
     _, cluster, operation, *member = workflow_id.split(":")
-    return cluster, operation, "".join(member)
+    return ChangeId(cluster, operation, "".join(member))
 
 
 def describe_change(workflow_id: str) -> str:

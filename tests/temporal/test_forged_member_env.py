@@ -49,7 +49,7 @@ class ForgedJoin:
     @workflow.query
     def member_env(self) -> dict[str, str]:
         """Return a member env with the join's own member name and peer URL."""
-        _, _, name = parse_change_id(workflow.info().workflow_id)
+        name = parse_change_id(workflow.info().workflow_id).member
         member_fields = {"name": name, "initial_advertise_peer_urls": url("etcd-4")}
         return {**member_fields, "initial_cluster": self.initial_cluster}
 
