@@ -40,8 +40,8 @@ async def wait_at_gate(check: Callable[[Client, Settings], Awaitable[CommandErro
         except (CommandError, RPCError) as cause:
             error = to_command_error(cause)
             if error.reason_code == Failure.WRONG_CLUSTER:
-                error.code = REFUSED
-            if error.code != UNAVAILABLE and error.reason_code not in CLUSTER_UNAVAILABLE:
+                error.exit_code = REFUSED
+            if error.exit_code != UNAVAILABLE and error.reason_code not in CLUSTER_UNAVAILABLE:
                 raise error from None
         if error is None:
             return

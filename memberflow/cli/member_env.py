@@ -76,7 +76,7 @@ class MemberEnvWriter:
             if member_env and not (change.end or is_own_learner or self.files[name].exists()):
                 await check_member_env(client, read_settings(), change)
         except CommandError as error:
-            if error.code == UNAVAILABLE:
+            if error.exit_code == UNAVAILABLE:
                 self._queried_view = None  # retry at the next poll
                 return
             raise

@@ -97,7 +97,7 @@ async def _up(background: SupervisorConnection, *, detach: bool) -> int:
         if exit_error is None:
             asyncio.get_running_loop().remove_reader(background.connection)  # the exit is expected now
             await asyncio.to_thread(background.stop)
-        elif exit_error.code != DONE:
+        elif exit_error.exit_code != DONE:
             raise
     print_stderr("Stopped the dev server. Its data is kept.")
     return DONE

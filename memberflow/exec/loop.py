@@ -288,7 +288,7 @@ def _join_request(cluster: str, name: str, peer_urls: tuple[str, ...]) -> JoinRe
 def _as_reason(error: CommandError | RPCError) -> Reason:
     failure = to_command_error(error)
     # The usual hint for an outage suggests the local dev server, which `exec` never uses.
-    is_outage = failure.code == UNAVAILABLE and not failure.reason_code
+    is_outage = failure.exit_code == UNAVAILABLE and not failure.reason_code
     hint = "check TEMPORAL_ADDRESS and the Temporal server" if is_outage else failure.hint
     message = failure.message.removesuffix(f" ({failure.reason_code})")  # a Reason appends its code itself
     return Reason(message, hint, failure.reason_code or Code.TEMPORAL_UNAVAILABLE)

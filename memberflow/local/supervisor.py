@@ -100,7 +100,7 @@ class Supervisor:
         server.close()
         reason = done.pop().result()
         for client in self.clients:
-            client.write(json.dumps([reason.code, reason.message, reason.hint]).encode())
+            client.write(json.dumps([reason.exit_code, reason.message, reason.hint]).encode())
         for process in self.processes.values():  # the worker first, so that it can report a mutation in flight
             _terminate(process)
         os.close(self.lock)  # release the lock before clients see their connections close
@@ -201,7 +201,7 @@ def main() -> None:
         lock = _acquire_lock(directory)
         supervisor = Supervisor(directory, lock, options) if lock else None
     except CommandError as error:
-        sys.exit(json.dumps([error.code, error.message, error.hint]))
+        sys.exit(json.dumps([error.exit_code, error.message, error.hint]))
     sys.stderr.buffer.write(READY)
     sys.stderr.flush()
     if supervisor:

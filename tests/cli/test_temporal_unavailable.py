@@ -103,7 +103,7 @@ async def test_request_to_killed_server_maps_to_unavailable(tmp_path):
     with pytest.raises(RPCError) as caught:
         await client.get_workflow_handle("x").describe()
     error = to_command_error(caught.value)
-    assert error.code == UNAVAILABLE
+    assert error.exit_code == UNAVAILABLE
     assert "is unreachable" in error.message
 
 
@@ -117,7 +117,7 @@ async def test_following_an_apply_gives_up_after_long_outage(tmp_path, monkeypat
     server.kill()
     with pytest.raises(CommandError) as caught:
         await follow_on_terminal(client, handle)
-    assert caught.value.code == UNAVAILABLE
+    assert caught.value.exit_code == UNAVAILABLE
     assert "is unreachable" in caught.value.message
     assert capsys.readouterr().err.count("is unreachable") == 1
 
@@ -136,7 +136,7 @@ async def test_following_an_apply_gives_up_after_long_outage(tmp_path, monkeypat
 def test_grpc_status_maps_to_exit_code(status, code):
     """The server's message is preserved, and access errors point to the API key."""
     error = to_command_error(RPCError("server message", status, b""))
-    assert error.code == code
+    assert error.exit_code == code
     assert "server message" in error.message
     assert ("TEMPORAL_API_KEY" in error.hint) is (code == USAGE)
 

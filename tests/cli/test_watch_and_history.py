@@ -94,7 +94,7 @@ async def test_visibility_error_is_not_reported_as_idle(monkeypatch):
     monkeypatch.setattr(changes, "open_changes", unknown)
     with pytest.raises(CommandError) as caught:
         await watch._open_change_ids(None, "prod")
-    assert caught.value.code == UNAVAILABLE
+    assert caught.value.exit_code == UNAVAILABLE
 
 
 def test_changes_filters_by_operation_outcome_and_age(harness, waiting_join):

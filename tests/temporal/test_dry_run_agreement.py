@@ -69,7 +69,7 @@ async def test_dry_run_of_a_running_change_says_that_it_would_attach(make_scenar
     await assert_would_attach(plan, removal)
     with pytest.raises(CommandError, match="already running with a different request") as caught:
         await plan(ReplaceRequest(old="etcd-4", **new_member))
-    assert caught.value.code == USAGE
+    assert caught.value.exit_code == USAGE
 
 
 async def test_dry_run_of_a_running_apply_says_that_it_would_attach(make_scenario, plan):

@@ -42,7 +42,7 @@ async def test_failing_workflow_task_is_not_reported_as_a_missing_worker(tempora
         status = await until(failing_status, "the third attempt of the workflow task")
         assert str(describe_progress(status)).startswith("The join of old: the workflow task keeps failing")
         error = cancel_pending_error(status)
-        assert error.code == UNAVAILABLE
+        assert error.exit_code == UNAVAILABLE
         assert "if a newer version started this change" in error.hint
         await join.terminate()
 

@@ -62,7 +62,7 @@ def test_invalid_outcome_is_reported_as_command_error():
     """It must not crash the client, and its value is shown."""
     with pytest.raises(CommandError) as caught:
         parse_response(Outcome, {"cluster": "prod", "outcome": "moved"})
-    assert caught.value.code == FAILED
+    assert caught.value.exit_code == FAILED
     assert "moved" in caught.value.message
 
 
@@ -89,12 +89,12 @@ def test_following_gives_up_after_long_temporal_outage():
     assert describe_interruption(outage, 10) == f"{describe_outage(outage)} (retrying)"
     with pytest.raises(CommandError) as caught:
         describe_interruption(outage, 61)
-    assert caught.value.code == UNAVAILABLE
+    assert caught.value.exit_code == UNAVAILABLE
 
 
 def test_unwritable_env_file_is_rejected_up_front(tmp_path):
     """It would be too late once the learner has been added."""
     with pytest.raises(CommandError) as caught:
         MemberEnvWriter({"a": tmp_path / "none" / "a.env"})
-    assert caught.value.code == USAGE
+    assert caught.value.exit_code == USAGE
     assert "no such directory" in caught.value.message

@@ -17,7 +17,7 @@ def usage_error(path) -> str:
     """Return the message of the usage error that reading this file raises."""
     with pytest.raises(CommandError) as caught:
         read_members(path)
-    assert caught.value.code == USAGE
+    assert caught.value.exit_code == USAGE
     return caught.value.message
 
 

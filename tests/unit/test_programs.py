@@ -181,7 +181,7 @@ def test_unusable_configured_path_is_an_error(sources, monkeypatch):
     sources.executable(sources.cached)
     monkeypatch.setenv(sources.program.variable, "/nowhere")
     error = sources.error()
-    assert error.code == USAGE
+    assert error.exit_code == USAGE
     assert error.message == f"{sources.program.variable}: /nowhere does not exist"
 
 
@@ -344,7 +344,7 @@ def test_build_removes_go_caches(sources):
 def test_error_lists_every_source_in_order(sources):
     error = sources.error()
     first, *tried = error.message.splitlines()
-    assert error.code == UNAVAILABLE
+    assert error.exit_code == UNAVAILABLE
     assert first.startswith(f"cannot find a usable {sources.program.title}.")
     labels = [*dict.fromkeys(line.removeprefix("  - ").split(":")[0] for line in tried)]
     assert labels == ["PATH", "cache", "release archive", {"etcd": "go build", "temporal": "conda-forge"}[sources.name]]
