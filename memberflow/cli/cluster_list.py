@@ -17,7 +17,7 @@ from memberflow.cli.terminal import (
     reason_to_json,
     terminal_width,
 )
-from memberflow.client.changes import list_open_changes
+from memberflow.client.changes import list_visible_open_changes
 from memberflow.client.errors import summarize_rpc_error
 from memberflow.membership.reasons.codes import Code
 from memberflow.membership.reasons.failures import Failure
@@ -87,7 +87,7 @@ async def _open_changes(client: Client, listing: ClusterList) -> dict[str, list[
     """Return the workflow IDs of each cluster's open changes: the lock holder, then the others, oldest first."""
     changes = {entry.cluster: [entry.lock_holder] if entry.lock_holder else [] for entry in listing.clusters}
     try:
-        runs = await list_open_changes(client)
+        runs = await list_visible_open_changes(client)
     except RPCError as error:
         print_stderr(
             f"Warning: some open changes may be missing, as Temporal cannot list them: {summarize_rpc_error(error)}"

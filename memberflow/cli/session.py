@@ -109,10 +109,10 @@ async def connect_to_temporal() -> tuple[Client, Settings]:
 
 async def _report_resumed_changes(client: Client) -> None:
     """Name the changes that were open when the dev server stopped. They resume now, whatever this command does."""
-    from memberflow.client.changes import list_open_changes
+    from memberflow.client.changes import list_visible_open_changes
     from memberflow.payloads.ids import describe_change, parse_change_id
 
-    for run in await list_open_changes(client):
+    for run in await list_visible_open_changes(client):
         cluster, _, member = parse_change_id(run.workflow_id)
         requested_at = run.began.astimezone().strftime("%Y-%m-%d %H:%M")
         cancel_command = f"memberflow cancel {cluster} {member}".rstrip()

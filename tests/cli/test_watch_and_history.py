@@ -91,7 +91,7 @@ async def test_visibility_error_is_not_reported_as_idle(monkeypatch):
     async def unknown(*_):
         return [], "Temporal could not list the changes"
 
-    monkeypatch.setattr(changes, "open_changes", unknown)
+    monkeypatch.setattr(changes, "read_open_change_statuses", unknown)
     with pytest.raises(CommandError) as caught:
         await watch._open_change_ids(None, "prod")
     assert caught.value.exit_code == UNAVAILABLE

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from uuid import uuid4
 
-from memberflow.client.changes import find_affected_members, list_open_changes
+from memberflow.client.changes import find_affected_members, list_visible_open_changes
 from memberflow.client.runs import list_runs
 from memberflow.payloads.ids import apply_id, change_id
 from support.fake_etcd.scenarios import until
@@ -22,7 +22,7 @@ async def test_only_workflows_with_the_id_of_a_change_are_open_changes(temporal)
 
     try:
         await until(are_visible, "the workflows to appear in visibility")
-        listed = {run.workflow_id for run in await list_open_changes(temporal)}
+        listed = {run.workflow_id for run in await list_visible_open_changes(temporal)}
         assert listed & (valid | invalid) == valid
         assert await find_affected_members(temporal, cluster, (), ()) == {i: set() for i in valid}
     finally:
