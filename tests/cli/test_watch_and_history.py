@@ -125,14 +125,15 @@ def test_dry_run_starts_nothing(harness, tmp_path):
     url = ("--peer-url", new.peer_url)
     members = tmp_path / "members.txt"
     members.write_text(f"{new.name} {new.peer_url}\n")
-    for args, verdict in (
-        (("join", cluster.name, new.name, *url), (0, "go")),
-        (("replace", cluster.name, voter, new.name, *url), (0, "go")),
-        (("remove", cluster.name, voter), (5, "refuse")),
-        (("apply", cluster.name, "--from", str(members), "--env-dir", str(tmp_path / "env")), (0, "go")),
+    for args, code, verdict in (
+        (("join", cluster.name, new.name, *url), 0, "go"),
+        (("replace", cluster.name, voter, new.name, *url), 0, "go"),
+        (("remove", cluster.name, voter), 5, "refuse"),
+        (("apply", cluster.name, "--from", str(members), "--env-dir", str(tmp_path / "env")), 0, "go"),
     ):
         dry = harness.run(*args, "--dry-run", "--json")
-        assert (dry.code, dry.json["verdict"]) == verdict, dry
+        assert dry.code == code, dry
+        assert dry.json["verdict"] == verdict, dry
     assert not (tmp_path / "env").exists()
     query = f"WorkflowId STARTS_WITH 'memberflow:{cluster.name}:' AND ExecutionStatus = 'Running'"
     assert harness.temporal("workflow", "list", "--query", query) in ([], None)

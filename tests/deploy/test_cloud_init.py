@@ -199,4 +199,6 @@ def test_executable_installed_only_if_checksum_matches(tmp_path, checksum_matche
     (tmp_path / "instance-id").write_text("i-0abc\n")
     script = re.sub("/var/lib/cloud/data|/etc/etcd", str(tmp_path), script)
     result = run("sh", "-c", script, env={"PATH": f"{tmp_path}:/usr/bin:/bin"})
-    assert (result.code == 0, started.exists(), os.access(installed, os.X_OK)) == (checksum_matches,) * 3, result
+    assert (result.code == 0) == checksum_matches, result
+    assert started.exists() == checksum_matches, result
+    assert os.access(installed, os.X_OK) == checksum_matches, result

@@ -341,7 +341,9 @@ def test_release_notes_install_only_verified_executable(tmp_path, case):
     listed_name = "other.pyz" if case == "not listed" else executable.name
     (tmp_path / "SHA256SUMS").write_text(f"{hashlib.sha256(b'the program').hexdigest()}  {listed_name}\n")
     result = follow_release_notes(tmp_path, "x86_64")
-    assert (result.code == 0, os.access(installed, os.X_OK)) == (case == "intact",) * 2, result
+    is_intact = case == "intact"
+    assert (result.code == 0) == is_intact, result
+    assert os.access(installed, os.X_OK) == is_intact, result
 
 
 @pytest.mark.timeout(TIMEOUT)

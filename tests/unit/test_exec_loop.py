@@ -170,7 +170,8 @@ async def test_only_a_request_of_exec_is_withdrawn_whatever_the_requester_is_cal
     machine.status, machine.policy = DOWN, AUTOSCALING
     machine.open(persons_join(from_exec=from_exec))
     await machine.run(61)
-    assert (machine.cancellations, [r.leaving for r in machine.submitted]) == ((1, ["3"]) if from_exec else (0, []))
+    assert machine.cancellations == (1 if from_exec else 0)
+    assert [r.leaving for r in machine.submitted] == (["3"] if from_exec else [])
 
 
 async def test_a_failed_withdrawal_does_not_excuse_a_persons_cancellation(machine):
