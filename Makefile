@@ -132,9 +132,10 @@ frozen: $(UV)
 		code=$$?; PYTHONPATH=tests $(RUN) python -m tools.frozen_table $(FROZEN); exit $$code
 
 # Run every operation against each supported etcd version and against clusters that mix two adjacent versions. Prints
-# one row per run, with its duration.
+# one row per run, with its duration. Then run the everyday commands against the old patch releases.
 versions: $(UV)
 	@PYTHONPATH=tests $(RUN) python -m tools.versions
+	$(RUN) pytest -n $(N) tests/tools/versions/old_releases.py
 
 clean:
 	rm -rf .venv .uv .mypy_cache .ruff_cache .pytest_cache .hypothesis

@@ -1,8 +1,8 @@
 """
 Run every operation on each supported etcd version, and on clusters that mix two adjacent minor versions.
 
-`make versions` takes about ten minutes, and prints one row per cluster. It exits with code 1 if a change did not have
-the expected outcome.
+This takes about ten minutes, and prints one row per cluster. It exits with code 1 if a change did not have
+the expected outcome. `make versions` runs it.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ from __future__ import annotations
 import sys
 
 from support.harness.core import Harness
-from support.harness.etcd_versions import MINORS, latest_binary
+from support.harness.etcd_versions import MINORS, OLD_RELEASES, latest_binary, old_binary
 from tools.environment import standalone_harness
 from tools.versions.scenarios import (
     MIXES,
@@ -60,6 +60,8 @@ def format_row(cells: tuple[str, ...]) -> str:
 def main() -> int:
     for minor in MINORS:
         latest_binary(minor)
+    for release in OLD_RELEASES:
+        old_binary(release)  # for old_releases.py, whose tests have a timeout
     lines = [format_row(HEADINGS), format_row(("---",) * len(HEADINGS))]
     print(*lines, sep="\n", flush=True)
     with standalone_harness("versions") as harness:
