@@ -26,7 +26,8 @@ def is_in_use(directory: Path) -> bool:
 
 
 if ".".join(platform.python_version_tuple()[:2]) not in PYTHON_VERSIONS:
-    oldest, newest = PYTHON_VERSIONS[0], PYTHON_VERSIONS[-1]
+    oldest = PYTHON_VERSIONS[0]
+    newest = PYTHON_VERSIONS[-1]
     print(
         f"Error: memberflow requires Python {oldest} to {newest}, but {sys.executable} is {platform.python_version()}. "
         f"Run it with a supported interpreter, such as `python{oldest} {shlex.quote(globals()['archive'])}`.",

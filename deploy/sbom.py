@@ -26,7 +26,8 @@ def application(name: str, description: str, **fields: Any) -> dict[str, Any]:
 def programs() -> Iterator[dict[str, Any]]:
     """Yield a component for each program that memberflow may run."""
     for name, program in PROGRAMS.items():
-        release, fallback = program.release, program.fallback
+        release = program.release
+        fallback = program.fallback
         archives = [
             {"type": "distribution", "url": f"{release.url}/{file}", "hashes": [{"alg": "SHA-256", "content": digest}]}
             for file, digest in release.archives.values()

@@ -43,7 +43,8 @@ def exec_etcd(
     from memberflow.exec.etcd_command import read_etcd_command
 
     launch.exit_on_signals()
-    etcd, expected_id = read_etcd_command(command), launch.parse_cluster_id(cluster_id)
+    etcd = read_etcd_command(command)
+    expected_id = launch.parse_cluster_id(cluster_id)
     launch.check_cluster_id(etcd, expected_id)
     has_data = launch.read_disk(etcd).has_data
     if has_data:

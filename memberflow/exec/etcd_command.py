@@ -24,7 +24,8 @@ _VALUE_FLAGS = frozenset(
     {"name", "data-dir", "wal-dir", "config-file", "initial-advertise-peer-urls", "initial-cluster-token"}
 )
 _FALSE_VALUES = ("", "0", "f", "false", "n", "no", "off")
-_YAML_STRING, _YAML_NULL = "tag:yaml.org,2002:str", "tag:yaml.org,2002:null"
+_YAML_STRING = "tag:yaml.org,2002:str"
+_YAML_NULL = "tag:yaml.org,2002:null"
 # These variables configure memberflow, and may hold Temporal's credentials or a plugin's key.
 _PRIVATE_PREFIXES = ("TEMPORAL_", "MEMBERFLOW_")
 
@@ -130,7 +131,9 @@ def _variable(setting: str) -> str:
 
 def _parse_flags(arguments: Sequence[str]) -> tuple[dict[str, str], tuple[str, ...]]:
     """Return the flags and the positional arguments. etcd takes no positionals, so a word after a flag is its value."""
-    flags, positionals, remaining = {}, [], list(arguments)
+    flags = {}
+    positionals = []
+    remaining = list(arguments)
     while remaining:
         argument = remaining.pop(0)
         name, equals, value = argument.lstrip("-").partition("=")

@@ -96,7 +96,8 @@ def read_disk(command: EtcdCommand) -> Disk:
 def read_free_space(command: EtcdCommand) -> FreeSpace | None:
     """Return the space that is available in the member's directories, or None if a file system does not report it."""
     try:
-        data, wal = os.statvfs(command.data_dir), os.statvfs(command.wal_dir)
+        data = os.statvfs(command.data_dir)
+        wal = os.statvfs(command.wal_dir)
         is_shared = command.data_dir.stat().st_dev == command.wal_dir.stat().st_dev
     except OSError:
         return None
@@ -122,7 +123,8 @@ def write_join_record(command: EtcdCommand, workflow_id: str, run_id: str) -> No
 
 def read_join_record(command: EtcdCommand) -> RunRef | None:
     """Return the change that added the member, or None if there is no valid record."""
-    path, flags = join_record_path(command), os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK  # a pipe would block
+    path = join_record_path(command)
+    flags = os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK  # a pipe would block
     with (
         suppress(OSError, ValueError),
         _open_directory(command, path.parent) as directory,

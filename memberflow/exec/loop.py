@@ -37,7 +37,8 @@ _CANCEL_TIMEOUT = 3.0
 # Data that appears while waiting may be a copy in progress, and etcd must not start on half of it.
 _DATA_QUIET_PERIOD = 10.0
 # The interval between observations is a tenth of the time that the current wait has lasted, within these bounds.
-_MIN_INTERVAL, _MAX_INTERVAL = 0.5, 10.0
+_MIN_INTERVAL = 0.5
+_MAX_INTERVAL = 10.0
 # The message of such a wait changes only when it is about something else.
 _STABLE_MESSAGES = (Code.QUEUED, Code.REPLACEMENT_PENDING)
 _NOT_CHECKED = Reason("the cluster has not been checked yet", code=Code.CHECKING_STATUS)
@@ -94,7 +95,8 @@ class Boot:
         self._observed = observed
         self._temporal = temporal
         self._clock = clock
-        self._last_wait, self._waiting_since = "", clock()
+        self._last_wait = ""
+        self._waiting_since = clock()
         #: The IDs of the failing voters that have been logged.
         self._reported_voters: set[str] = set()
 
@@ -137,7 +139,9 @@ class Boot:
 
     async def _observe_cluster(self) -> None:
         """Read the open change first, so that the status is never older than the learner that the change has added."""
-        observed, followed, ending = self._observed, self._observed.followed, None
+        observed = self._observed
+        followed = self._observed.followed
+        ending = None
         change = await self._temporal.read_open_change(observed.cluster, observed.name, followed)
         open_run = followed.run if followed and not followed.ending else None
         if change and (not open_run or open_run.workflow_id != change.run.workflow_id):
@@ -190,7 +194,8 @@ class Boot:
 
     async def _withdraw_for_late_data(self) -> None:
         """Cancel the followed change if Temporal responds soon. A member with data starts in any case."""
-        followed, cause = self._observed.followed, "this machine's data has appeared"
+        followed = self._observed.followed
+        cause = "this machine's data has appeared"
         assert followed
         self._update(followed=replace(followed, is_withdrawn=True))
         launch.log(f"cancelling the request to add this machine, because {cause}")
@@ -208,11 +213,14 @@ class Boot:
         launch.log("the data has disappeared again")
         # The member's downtime starts again, because the data may come back.
         self._update(sightings=replace(self._observed.sightings, downtimes={}))
-        self._last_wait, self._waiting_since = "", self._clock()
+        self._last_wait = ""
+        self._waiting_since = self._clock()
 
     def _start_learner(self) -> NoReturn:
         """Start with the member env of the very status that showed the learner to be fresh."""
-        status, change, [member] = self._observed.status, self._observed.change, self._observed.members
+        status = self._observed.status
+        change = self._observed.change
+        [member] = self._observed.members
         assert isinstance(status, ClusterStatus)
         assert change
         member_env = build_member_env(status.members, member.id, self._etcd.name)
@@ -267,7 +275,8 @@ class Boot:
         """Log a wait, unless it is like the previous one. Most messages vary with every error and measurement."""
         wait = reason.message if reason.code in _STABLE_MESSAGES else reason.code
         if wait != self._last_wait and reason.code != Code.CHECKING_STATUS:
-            self._last_wait, self._waiting_since = wait, self._clock()
+            self._last_wait = wait
+            self._waiting_since = self._clock()
             launch.log(f"waiting: {reason}" + (f". Next: {reason.hint}" if reason.hint else ""))
 
 

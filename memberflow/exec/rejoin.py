@@ -15,7 +15,8 @@ _LOOKUP_TIMEOUT = 5.0
 
 def may_rejoin(etcd: EtcdCommand) -> bool:
     """Return whether the member's data may be moved aside, so that it joins again. In any doubt, return False."""
-    record, data = launch.read_join_record(etcd), read_identity(etcd.wal_dir)
+    record = launch.read_join_record(etcd)
+    data = read_identity(etcd.wal_dir)
     if not record or not data:
         return False
     try:

@@ -35,7 +35,8 @@ from memberflow.membership.steps import ROLLBACK
 from memberflow.payloads.outcomes import SUCCESSES, Outcome
 
 # A change that ends without this member having started is submitted again after a delay in seconds, which doubles.
-_MIN_RETRY_DELAY, _MAX_RETRY_DELAY = 2, 300
+_MIN_RETRY_DELAY = 2
+_MAX_RETRY_DELAY = 300
 # etcd preallocates its current WAL segment and the next one (SegmentSizeBytes in server/storage/wal/wal.go).
 _WAL_BYTES = 2 * 64_000_000
 
@@ -70,7 +71,9 @@ class Replace:
 
 def decide(observed: Observation) -> Action | Replace | Wait:
     """Decide how the member starts. The first rule that matches wins."""
-    disk, status, change = observed.disk, observed.status, observed.change
+    disk = observed.disk
+    status = observed.status
+    change = observed.change
     if disk.has_data:
         return Action.WITHDRAW_AND_RESTART if _change_presumes_no_data(observed) else Action.RESTART
     if disk.is_empty and disk.has_marker and not observed.is_joining:
@@ -92,7 +95,8 @@ def decide(observed: Observation) -> Action | Replace | Wait:
 
 def failing_voters(observed: Observation) -> dict[str, Reason]:
     """Return a warning, by member ID, for each other voter that has failed in a way that `exec` cannot repair."""
-    status, warnings = observed.status, {}
+    status = observed.status
+    warnings = {}
     if not isinstance(status, ClusterStatus):
         return {}
     for voter in (m for m in status.voters if m not in observed.members):
@@ -129,12 +133,14 @@ def is_rolled_back_learner(data: Identity, outcome: Outcome) -> bool:
 
 
 def _decide_as_new_machine(observed: Observation, status: ClusterStatus) -> Action | Replace | Wait:
-    change, decision = observed.change, _join_or_replace(observed, status)
+    change = observed.change
+    decision = _join_or_replace(observed, status)
     if change is None:
         return decision
     if observed.owns(change.request) and not change.member_id and _is_outdated(observed, status, change, decision):
         return Action.WITHDRAW
-    wait, down = _follow(change), status.voters_in(State.DOWN)
+    wait = _follow(change)
+    down = status.voters_in(State.DOWN)
     if not down or wait.code != Code.VOTER_DOWN:
         return wait
     hint = f"if {down[0].label} is gone for good, run `{_replace_command(observed, down[0])}`"
@@ -146,7 +152,8 @@ def _decide_as_new_machine(observed: Observation, status: ClusterStatus) -> Acti
 def _join_or_replace(observed: Observation, status: ClusterStatus) -> Action | Replace | Wait:
     """With `replace_dead_after`, never join beside a voter that may be dead: nothing would remove it afterwards."""
     period = observed.policy.replace_dead_after
-    down, unknown = status.voters_in(State.DOWN), status.voters_in(State.UNKNOWN)
+    down = status.voters_in(State.DOWN)
+    unknown = status.voters_in(State.UNKNOWN)
     flapping = [m for m in status.voters if observed.is_flapping(m)]
     if not period or not (down or unknown or flapping):
         return Action.JOIN
@@ -195,7 +202,8 @@ def _is_outdated(
 
 
 def _decide_as_member(observed: Observation, status: ClusterStatus) -> Action | Replace | Wait:
-    change, [member] = observed.change, observed.members
+    change = observed.change
+    [member] = observed.members
     is_ours = change is not None and change.member_id == member.id
     if (member.is_learner or is_ours) and has_never_started(status, member):
         if status.raft_state(member.id) == "StateSnapshot":
@@ -231,7 +239,8 @@ def _start_if_claimed(observed: Observation, change: OpenChange, member: Member)
 
 def _wait_if_clone(observed: Observation, status: ClusterStatus, member: Member) -> Wait | None:
     """Wait while the member that has this peer URL may be running on another machine, or may only be restarting."""
-    sightings, timeout = observed.sightings, observed.policy.start_timeout
+    sightings = observed.sightings
+    timeout = observed.policy.start_timeout
     hint = "if this machine is a clone, give it its own --name and peer URL. Otherwise, check --data-dir and its mount"
     if status.is_running(member):
         message = f"this machine has no data, but {member.label} is running with the same peer URL"
@@ -270,7 +279,9 @@ def _wait_if_clone(observed: Observation, status: ClusterStatus, member: Member)
 
 def _change_presumes_no_data(observed: Observation) -> bool:
     """Return whether the followed change is open, and was submitted because this machine seemed to have no data."""
-    followed, change, data = observed.followed, observed.change, observed.identity
+    followed = observed.followed
+    change = observed.change
+    data = observed.identity
     if not followed or not followed.request or followed.ending:
         return False
     is_learners_data = data and change and data.member_id == change.member_id
@@ -345,7 +356,10 @@ def _wait_if_other_cluster(observed: Observation, status: ClusterStatus) -> Wait
 
 def _wait_if_ambiguous(observed: Observation) -> Wait | None:
     """Wait if it is unclear which member this is, or if it is not meant to become a voter."""
-    members, change, cluster, name = observed.members, observed.change, observed.cluster, observed.name
+    members = observed.members
+    change = observed.change
+    cluster = observed.cluster
+    name = observed.name
     if len(members) > 1:
         message = f"this machine's peer URLs belong to several members: {', '.join(m.label for m in members)}"
         return Wait(message, "check --initial-advertise-peer-urls", code=Code.IDENTITY_UNCLEAR)
@@ -368,7 +382,8 @@ def _adds_this_machine(observed: Observation, change: OpenChange) -> bool:
 
 def _wait_if_disk_too_small(observed: Observation, status: ClusterStatus) -> Wait | None:
     """Wait unless the leader's database and a new WAL fit. This is the least that etcd needs in order to start."""
-    free, db_size = observed.free_space, status.statuses[status.leader].db_size
+    free = observed.free_space
+    db_size = status.statuses[status.leader].db_size
     if free is None:
         return None
     needs = [("data", free.data, db_size + _WAL_BYTES)]

@@ -28,7 +28,8 @@ class Temporal:
     """A connection that is opened on first use. Every method may raise CommandError or RPCError."""
 
     def __init__(self) -> None:
-        self._settings, self._runtime = read_settings(), quiet_runtime()
+        self._settings = read_settings()
+        self._runtime = quiet_runtime()
         self._client: Client | None = None
 
     async def probe(self, cluster: str, peer_urls: tuple[str, ...]) -> Probe:

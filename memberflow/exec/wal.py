@@ -13,10 +13,14 @@ from typing import Any
 from memberflow.exec.disk import Identity
 
 # Every segment starts with a record that carries the running checksum, followed by the metadata record.
-_CRC_RECORD, _METADATA_RECORD = 4, 1
-_ENTRY_RECORD, _SNAPSHOT_RECORD = 2, 5
+_CRC_RECORD = 4
+_METADATA_RECORD = 1
+_ENTRY_RECORD = 2
+_SNAPSHOT_RECORD = 5
 # The values of raftpb.EntryType and raftpb.ConfChangeType. etcd promotes a learner with ConfChangeAddNode.
-_NORMAL_ENTRY, _CONF_CHANGE_ENTRY, _ADD_NODE = 0, 1, 0
+_NORMAL_ENTRY = 0
+_CONF_CHANGE_ENTRY = 1
+_ADD_NODE = 0
 _HEADER_BYTES = 256
 _CASTAGNOLI = 0x82F63B78
 
@@ -45,7 +49,8 @@ def may_have_been_voter(wal_dir: Path, member_id: str) -> bool:
     segment only after a snapshot, whose record lists the voters.
     """
     try:
-        segments, node_id = list(wal_dir.glob("*.wal")), int(member_id, 16)
+        segments = list(wal_dir.glob("*.wal"))
+        node_id = int(member_id, 16)
         return not segments or any(node_id in _voters(record) for path in segments for record in _read_records(path))
     except (OSError, LookupError, TypeError, ValueError):
         return True

@@ -147,7 +147,8 @@ def run_memberflow(module: AnsibleModule, *args: str) -> dict[str, Any]:
 
 def build_change_args(params: dict[str, Any], members: list[dict[str, Any]]) -> list[str]:
     """Return the CLI arguments for the requested change, given the current members."""
-    cluster, name = params["cluster"], params["name"]
+    cluster = params["cluster"]
+    name = params["name"]
     if params["state"] == "absent":
         return ["remove", cluster, name, "--ignore-missing"]
     url_args = [arg for url in params["peer_urls"] for arg in ("--peer-url", url)]
@@ -161,7 +162,8 @@ def build_change_args(params: dict[str, Any], members: list[dict[str, Any]]) -> 
 
 def expected_members(params: dict[str, Any], members: list[dict[str, Any]]) -> list[dict[str, Any]]:
     """Return the member list as it will be after the requested change."""
-    name, urls = params["name"], params["peer_urls"]
+    name = params["name"]
+    urls = params["peer_urls"]
     old_member = name if params["state"] == "absent" else params["replaces"]
     remaining = [member for member in members if old_member not in (member["name"], member["id"])]
     if params["state"] == "absent":
