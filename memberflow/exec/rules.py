@@ -7,6 +7,7 @@ No rule bootstraps a cluster without the marker, or removes a member that may be
 from __future__ import annotations
 
 from dataclasses import dataclass, replace
+from datetime import timedelta
 from enum import Enum, auto
 
 from memberflow.exec.disk import Identity
@@ -73,7 +74,6 @@ def decide(observed: Observation) -> Action | Replace | Wait:
     """Decide how the member starts. The first rule that matches wins."""
     disk = observed.disk
     status = observed.status
-    change = observed.change
     if disk.has_data:
         return Action.WITHDRAW_AND_RESTART if _change_presumes_no_data(observed) else Action.RESTART
     if disk.is_empty and disk.has_marker and not observed.is_joining:
@@ -82,24 +82,20 @@ def decide(observed: Observation) -> Action | Replace | Wait:
         return _wait_without_status(observed, status)
     if wait := _wait_if_other_cluster(observed, status) or wait_if_unstable(status) or _wait_if_ambiguous(observed):
         return wait
-    if change and change.is_stopping:
+    if observed.change and observed.change.is_stopping:
         return Wait("the change that adds this machine is stopping", code=Code.AWAITING_OTHER_CHANGE)
     decision = _decide_as_member(observed, status) if observed.members else _decide_as_new_machine(observed, status)
-    is_submission = isinstance(decision, Replace) or decision is Action.JOIN
-    if is_submission or decision in (Action.CLAIM, Action.START):
-        wait = _wait_if_peer_lacks_tls(observed, status) or _wait_if_disk_too_small(observed, status)
-    if is_submission:
-        wait = wait or _wait_after_change(observed)
-    return wait or decision
+    return _wait_before_acting(observed, status, decision) or decision
 
 
 def failing_voters(observed: Observation) -> dict[str, Reason]:
     """Return a warning, by member ID, for each other voter that has failed in a way that `exec` cannot repair."""
     status = observed.status
-    warnings = {}
     if not isinstance(status, ClusterStatus):
         return {}
-    for voter in (m for m in status.voters if m not in observed.members):
+    warnings = {}
+    other_voters = [voter for voter in status.voters if voter not in observed.members]
+    for voter in other_voters:
         state = status.state(voter)
         if observed.is_flapping(voter):
             problem = "may be in a crash loop: its downtime keeps starting again"
@@ -124,7 +120,7 @@ def is_rolled_back_learner(data: Identity, outcome: Outcome) -> bool:
 
     After any other failure, a new attempt would fail in the same way, or overrule a person.
     """
-    is_same_member = (outcome.cluster_id, outcome.member_id) == (data.cluster_id, data.member_id)
+    is_same_member = outcome.cluster_id == data.cluster_id and outcome.member_id == data.member_id
     was_removed = ROLLBACK.name in outcome.attempts and Code.TOO_LATE_TO_ROLL_BACK not in outcome.warning_codes
     return is_same_member and was_removed and outcome.failure in TIMEOUTS
 
@@ -137,7 +133,8 @@ def _decide_as_new_machine(observed: Observation, status: ClusterStatus) -> Acti
     decision = _join_or_replace(observed, status)
     if change is None:
         return decision
-    if observed.owns(change.request) and not change.member_id and _is_outdated(observed, status, change, decision):
+    may_withdraw = observed.owns(change.request) and not change.member_id
+    if may_withdraw and _is_outdated(observed, status, change, decision):
         return Action.WITHDRAW
     wait = _follow(change)
     down = status.voters_in(State.DOWN)
@@ -152,31 +149,41 @@ def _decide_as_new_machine(observed: Observation, status: ClusterStatus) -> Acti
 def _join_or_replace(observed: Observation, status: ClusterStatus) -> Action | Replace | Wait:
     """With `replace_dead_after`, never join beside a voter that may be dead: nothing would remove it afterwards."""
     period = observed.policy.replace_dead_after
+    if not period:
+        return Action.JOIN
     down = status.voters_in(State.DOWN)
     unknown = status.voters_in(State.UNKNOWN)
     flapping = [m for m in status.voters if observed.is_flapping(m)]
-    if not period or not (down or unknown or flapping):
+    if not (down or unknown or flapping):
         return Action.JOIN
+    # If a voter has this machine's name, this machine replaces no other.
     namesakes = [m for m in status.voters if m.name == observed.name]
     candidates = sorted(namesakes or status.voters, key=lambda m: int(m.id, 16))
     if dead := [m for m in candidates if _is_dead(observed, status, m)]:
         return Replace(dead[0].id)
-    if unstable := next((m for m in candidates if m in flapping), None):
+    return _wait_for_candidates(observed, status, candidates, period)
+
+
+def _wait_for_candidates(
+    observed: Observation, status: ClusterStatus, candidates: list[Member], period: timedelta
+) -> Wait:
+    """Say why this machine neither joins nor replaces one of these voters. `period` is `replace_dead_after`."""
+    if flapping := [m for m in candidates if observed.is_flapping(m)]:
         # A join would be withdrawn again at the voter's next crash.
         message = (
-            f"{unstable.label} has gone down more than once; this machine replaces it if it stays down for "
+            f"{flapping[0].label} has gone down more than once; this machine replaces it if it stays down for "
             f"replace_dead_after ({format_duration(period)}), and joins if it stays up for that long"
         )
         return Wait(message, code=Code.REPLACEMENT_PENDING)
-    if pending := [m for m in candidates if m in down]:
-        voter = max(pending, key=observed.down_for)
+    if down := [m for m in candidates if status.state(m) is State.DOWN]:
+        voter = max(down, key=observed.down_for)
         message = (
             f"{voter.label} is down; this machine replaces it if it stays down for replace_dead_after "
             f"({format_duration(period)}), and joins otherwise"
         )
         return Wait(message, code=Code.REPLACEMENT_PENDING)
-    if voter_in_doubt := next((m for m in candidates if m in unknown), None):
-        message = f"the state of {voter_in_doubt.label} is unknown, so this machine neither replaces it nor joins"
+    if unknown := [m for m in candidates if status.state(m) is State.UNKNOWN]:
+        message = f"the state of {unknown[0].label} is unknown, so this machine neither replaces it nor joins"
         hint = "if this persists, check that the worker can read the leader's `/debug/vars` and `/metrics`"
         return Wait(message, hint, code=Code.OLD_MEMBER_STATE_UNKNOWN)
     message = f"{candidates[0].label} is running with this machine's name"
@@ -185,7 +192,9 @@ def _join_or_replace(observed: Observation, status: ClusterStatus) -> Action | R
 
 def _is_dead(observed: Observation, status: ClusterStatus, voter: Member) -> bool:
     period = observed.policy.replace_dead_after
-    return bool(period and status.state(voter) is State.DOWN and observed.down_for(voter) >= period.total_seconds())
+    if not period:
+        return False
+    return status.state(voter) is State.DOWN and observed.down_for(voter) >= period.total_seconds()
 
 
 def _is_outdated(
@@ -213,14 +222,20 @@ def _decide_as_member(observed: Observation, status: ClusterStatus) -> Action | 
             return _start_if_claimed(observed, change, member)
         return _decide_as_new_machine(observed, status)
     if wait := _wait_if_clone(observed, status, member):
-        if not change or change.presumed_down != member.id:
-            return wait
-        is_back = observed.sightings.has_responded and status.is_running(member)
-        is_no_longer_allowed = observed.owns(change.request) and wait.code == Code.IDENTITY_UNCLEAR
-        return Action.WITHDRAW if is_back or is_no_longer_allowed else wait
+        return Action.WITHDRAW if _is_replacement_mistaken(observed, status, member, wait) else wait
     if is_ours and member.is_learner:
         return Action.RETRY
     return _follow(change) if change else Replace(member.id)
+
+
+def _is_replacement_mistaken(observed: Observation, status: ClusterStatus, member: Member, wait: Wait) -> bool:
+    """Return whether the open change replaces this member as lost, although it is back or may not be replaced."""
+    change = observed.change
+    if not change or change.presumed_down != member.id:
+        return False
+    is_back = observed.sightings.has_responded and status.is_running(member)
+    is_no_longer_allowed = observed.owns(change.request) and wait.code == Code.IDENTITY_UNCLEAR
+    return is_back or is_no_longer_allowed
 
 
 def _start_if_claimed(observed: Observation, change: OpenChange, member: Member) -> Action | Wait:
@@ -260,7 +275,8 @@ def _wait_if_clone(observed: Observation, status: ClusterStatus, member: Member)
     # A member with another name is another machine's, whose address has been reused. Replacing that is opt-in.
     is_added = observed.change is not None and observed.change.member_id == member.id
     is_own = is_added or not member.name or is_same_host(member.name, observed.name)
-    if not (period := MIN_DOWNTIME if is_own else observed.policy.replace_dead_after):
+    period = MIN_DOWNTIME if is_own else observed.policy.replace_dead_after
+    if not period:
         message = f"{member.label} is down and has this machine's peer URL, but another name"
         hint = f"if it is gone for good, run `{command}`, or set replace_dead_after in the cluster's policy"
         return Wait(message, hint, code=Code.IDENTITY_UNCLEAR)
@@ -280,12 +296,12 @@ def _wait_if_clone(observed: Observation, status: ClusterStatus, member: Member)
 def _change_presumes_no_data(observed: Observation) -> bool:
     """Return whether the followed change is open, and was submitted because this machine seemed to have no data."""
     followed = observed.followed
-    change = observed.change
-    data = observed.identity
     if not followed or not followed.request or followed.ending:
         return False
-    is_learners_data = data and change and data.member_id == change.member_id
-    return not is_learners_data and (followed.request.requires_down or observed.owns(followed.request))
+    data = observed.identity
+    if data and observed.change and data.member_id == observed.change.member_id:
+        return False  # it is the data of that change's own learner
+    return followed.request.requires_down or observed.owns(followed.request)
 
 
 def _wait_without_status(observed: Observation, problem: Reason) -> Wait:
@@ -306,6 +322,17 @@ def _wait_without_status(observed: Observation, problem: Reason) -> Wait:
     return Wait(f"no member of {observed.cluster} responds", hint, code=Code.NO_MEMBER_RESPONDS)
 
 
+def _wait_before_acting(observed: Observation, status: ClusterStatus, decision: Action | Replace | Wait) -> Wait | None:
+    """Hold back a decision that would add this machine or start it, if the machine is unfit or has to back off."""
+    is_submission = isinstance(decision, Replace) or decision is Action.JOIN
+    is_start = decision in (Action.CLAIM, Action.START)
+    if not is_submission and not is_start:
+        return None
+    if wait := _wait_if_peer_lacks_tls(observed, status) or _wait_if_disk_too_small(observed, status):
+        return wait
+    return _wait_after_change(observed) if is_submission else None
+
+
 def _wait_after_change(observed: Observation) -> Wait | None:
     """Back off after a change has ended without this machine. A person's cancellation is never undone."""
     followed = observed.followed
@@ -316,14 +343,18 @@ def _wait_after_change(observed: Observation) -> Wait | None:
         if observed.join_record == followed.run:
             hint = f"delete {observed.paths.join_record} and {hint}"
         return Wait("the request to add this machine was cancelled", hint, code=Failure.CANCELLED)
-    delay = min(_MAX_RETRY_DELAY, _MIN_RETRY_DELAY * 2 ** (observed.failures - 1))
-    if not (end := followed.failed_outcome) or observed.now >= followed.ended_at + delay:
+    outcome = followed.failed_outcome
+    if not outcome:
         return None
-    if end.outcome in SUCCESSES:
-        message = f"the change ended as {end.outcome} without this machine: {'; '.join(end.warnings) or 'no data'}"
+    delay = min(_MAX_RETRY_DELAY, _MIN_RETRY_DELAY * 2 ** (observed.failures - 1))
+    if observed.now >= followed.ended_at + delay:
+        return None
+    if outcome.outcome in SUCCESSES:
+        warnings = "; ".join(outcome.warnings) or "no data"
+        message = f"the change ended as {outcome.outcome} without this machine: {warnings}"
         return Wait(message, code=Code.IDENTITY_UNCLEAR)
-    message = f"this machine has not joined, and will try again: {end.reason}"
-    return Wait(message, end.hint or "", code=end.failure or "")
+    message = f"this machine has not joined, and will try again: {outcome.reason}"
+    return Wait(message, outcome.hint or "", code=outcome.failure or "")
 
 
 def _wait_if_peer_lacks_tls(observed: Observation, status: ClusterStatus) -> Wait | None:
@@ -368,7 +399,8 @@ def _wait_if_ambiguous(observed: Observation) -> Wait | None:
         message = f"an open change is adding {name} at {urls}, which is not this machine's URL"
         return Wait(message, f"if that is wrong, run `memberflow cancel {cluster} {name}`", code=Code.IDENTITY_UNCLEAR)
     is_known_learner = any(m.is_learner and not foreign_learners([m], observed.policy) for m in members)
-    if not change and (is_known_learner or name in observed.policy.known_learners):
+    is_permanent_learner = is_known_learner or name in observed.policy.known_learners
+    if is_permanent_learner and not change:
         message = f"{name} is a permanent learner (known_learners), and a join would promote it"
         hint = "add it with `etcdctl member add NAME --learner --peer-urls=URL`, and start etcd directly"
         return Wait(message, hint, code=Code.IDENTITY_UNCLEAR)
@@ -386,8 +418,9 @@ def _wait_if_disk_too_small(observed: Observation, status: ClusterStatus) -> Wai
     db_size = status.statuses[status.leader].db_size
     if free is None:
         return None
-    needs = [("data", free.data, db_size + _WAL_BYTES)]
-    if free.wal is not None:
+    if free.wal is None:
+        needs = [("data", free.data, db_size + _WAL_BYTES)]
+    else:
         needs = [("data", free.data, db_size), ("WAL", free.wal, _WAL_BYTES)]
     for directory, available, needed in needs:
         if available < needed:
