@@ -67,8 +67,14 @@ class Followed:
     @property
     def failed_outcome(self) -> Outcome | None:
         """The outcome, if the change has ended in a way that submitting it again at once would only repeat."""
-        outcome = self.ending.outcome if self.ending and not self.is_withdrawn else None
+        if not self.ending or self.is_withdrawn:
+            return None
+        outcome = self.ending.outcome
         return outcome if outcome and outcome.failure != Failure.OLD_MEMBER_GONE else None
+
+    def is_open_as(self, run: RunRef) -> bool:
+        """Return whether it is this run, and has not been seen to end. A submission does not learn its run ID."""
+        return not self.ending and self.run in (run, RunRef(run.workflow_id))
 
 
 @dataclass(frozen=True)
@@ -172,54 +178,93 @@ class Observation:
 
 def with_change(observed: Observation, change: OpenChange | None, ending: Ending | None) -> Observation:
     """Add the open change to the observation, or else the ending of the followed change, if it has just been read."""
-    followed, was_joining = observed.followed, observed.is_joining or observed.followed is not None
-    observed = replace(observed, change=change, is_joining=was_joining or change is not None)
+    followed = observed.followed
+    was_joining = observed.is_joining or followed is not None
     if change:
-        # A cancellation that precedes this process may be its predecessor's own, and a restart means "try again".
-        is_withdrawn = change.cancel_requested and not was_joining
-        if followed and not followed.ending and followed.run in (change.run, RunRef(change.run.workflow_id)):
+        if followed and followed.is_open_as(change.run):
             is_withdrawn = followed.is_withdrawn
-        repeat = observed.request_to_repeat if is_withdrawn else None
-        return replace(observed, followed=Followed(change.run, change.request, is_withdrawn), request_to_repeat=repeat)
+        else:
+            # A cancellation that precedes this process may be its predecessor's own, and a restart means "try again".
+            is_withdrawn = change.cancel_requested and not was_joining
+        return replace(
+            observed,
+            change=change,
+            is_joining=True,
+            followed=Followed(change.run, change.request, is_withdrawn),
+            request_to_repeat=observed.request_to_repeat if is_withdrawn else None,
+        )
     if followed and ending:
-        followed = replace(followed, ending=ending, ended_at=observed.now)
-        return replace(observed, followed=followed, failures=observed.failures + bool(followed.failed_outcome))
-    return observed
+        ended = replace(followed, ending=ending, ended_at=observed.now)
+        failures = observed.failures + 1 if ended.failed_outcome else observed.failures
+        return replace(observed, change=None, is_joining=True, followed=ended, failures=failures)
+    return replace(observed, change=None, is_joining=was_joining)
 
 
 def update_sightings(observed: Observation) -> Sightings:
     """Add this observation to its sightings. Time during which a member cannot be observed is not time spent down."""
-    status, previous, now = observed.status, observed.sightings, observed.now
+    status = observed.status
     if not isinstance(status, ClusterStatus):
-        return replace(previous, up_via_leader_since=None, downtimes={})
-    sightings = replace(_update_downtimes(observed, status), up_via_leader_since=None, has_seen_cluster=True)
-    if len(observed.members) != 1:
-        return sightings
-    [member] = observed.members
-    if member.id != previous.member_id:
-        previous = Sightings(member.id)
-    has_responded, since = previous.has_responded or member.id in status.statuses, None
-    if status.state(member) is State.UP_VIA_LEADER or (
-        member.is_learner and status.raft_state(member.id) == "StateReplicate"
-    ):
-        since = now if previous.up_via_leader_since is None else previous.up_via_leader_since
-        has_responded |= now - since >= _UP_VIA_LEADER_PROOF
-    return replace(sightings, member_id=member.id, has_responded=has_responded, up_via_leader_since=since)
-
-
-def _update_downtimes(observed: Observation, status: ClusterStatus) -> Sightings:
-    previous, now, downtimes, recoveries = observed.sightings, observed.now, {}, {}
-    period = (observed.policy.replace_dead_after or observed.policy.start_timeout).total_seconds()
+        return replace(observed.sightings, up_via_leader_since=None, downtimes={})
+    downtimes = {}
+    recoveries = {}
     for member in (*status.voters, *status.learners):
-        is_down = status.state(member) is State.DOWN
-        match = status.progress[member.id].match if member.id in status.progress else 0
-        earlier, recovery = previous.downtimes.get(member.id), previous.recoveries.get(member.id)
-        # A member whose log has grown was running between two observations. Without a leader, nobody is down.
-        if earlier and (match > earlier.match or (not is_down and status.leader in status.statuses)):
-            earlier, recovery = None, Recovery(now, observed.is_flapping(member))
-        if is_down:
-            since = earlier.since if earlier and now - earlier.until <= _MAX_OBSERVATION_GAP else now
-            downtimes[member.id] = Downtime(since, now, match)
-        if recovery and (is_down or now - recovery.at < period):
-            recoveries[member.id] = Recovery(recovery.at, recovery.has_relapsed or is_down)
-    return replace(previous, downtimes=downtimes, recoveries=recoveries)
+        if downtime := _next_downtime(observed, status, member):
+            downtimes[member.id] = downtime
+        if recovery := _next_recovery(observed, status, member):
+            recoveries[member.id] = recovery
+    return replace(
+        _sight_own_member(observed, status), downtimes=downtimes, recoveries=recoveries, has_seen_cluster=True
+    )
+
+
+def _sight_own_member(observed: Observation, status: ClusterStatus) -> Sightings:
+    """Return the sightings with what this observation shows of the member that has this machine's peer URL."""
+    if len(observed.members) != 1:
+        return replace(observed.sightings, up_via_leader_since=None)
+    [member] = observed.members
+    previous = observed.sightings if member.id == observed.sightings.member_id else Sightings()
+    is_replicating_learner = member.is_learner and status.raft_state(member.id) == "StateReplicate"
+    up_since = None
+    if status.state(member) is State.UP_VIA_LEADER or is_replicating_learner:
+        up_since = observed.now if previous.up_via_leader_since is None else previous.up_via_leader_since
+    has_stayed_up = up_since is not None and observed.now - up_since >= _UP_VIA_LEADER_PROOF
+    has_responded = previous.has_responded or member.id in status.statuses or has_stayed_up
+    return replace(observed.sightings, member_id=member.id, has_responded=has_responded, up_via_leader_since=up_since)
+
+
+def _next_downtime(observed: Observation, status: ClusterStatus, member: Member) -> Downtime | None:
+    """Return the member's downtime after this observation, or None if it is not down."""
+    if status.state(member) is not State.DOWN:
+        return None
+    earlier = observed.sightings.downtimes.get(member.id)
+    since = observed.now
+    if earlier and not _has_recovered(status, member, earlier) and observed.now - earlier.until <= _MAX_OBSERVATION_GAP:
+        since = earlier.since
+    return Downtime(since, observed.now, _match_index(status, member))
+
+
+def _next_recovery(observed: Observation, status: ClusterStatus, member: Member) -> Recovery | None:
+    """Return the member's latest recovery after this observation, or None if it has none or has stayed up since."""
+    downtime = observed.sightings.downtimes.get(member.id)
+    recovery = observed.sightings.recoveries.get(member.id)
+    if downtime and _has_recovered(status, member, downtime):
+        recovery = Recovery(observed.now, has_relapsed=observed.is_flapping(member))
+    if recovery is None:
+        return None
+    if status.state(member) is State.DOWN:
+        return replace(recovery, has_relapsed=True)
+    period = observed.policy.replace_dead_after or observed.policy.start_timeout
+    has_stayed_up = observed.now - recovery.at >= period.total_seconds()
+    return None if has_stayed_up else recovery
+
+
+def _has_recovered(status: ClusterStatus, member: Member, downtime: Downtime) -> bool:
+    """Return whether the member has been running since the last observation of this downtime."""
+    if _match_index(status, member) > downtime.match:
+        return True  # a member whose log has grown was running between two observations
+    has_leader = status.leader in status.statuses  # without a leader, nobody is down
+    return has_leader and status.state(member) is not State.DOWN
+
+
+def _match_index(status: ClusterStatus, member: Member) -> int:
+    return status.progress[member.id].match if member.id in status.progress else 0
