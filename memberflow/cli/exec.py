@@ -46,17 +46,18 @@ def exec_etcd(
     etcd = read_etcd_command(command)
     expected_id = launch.parse_cluster_id(cluster_id)
     launch.check_cluster_id(etcd, expected_id)
-    has_data = launch.read_disk(etcd).has_data
-    if has_data:
+    is_rejoining = False
+    if launch.read_disk(etcd).has_data:
         from memberflow.exec.rejoin import may_rejoin
 
-        if not may_rejoin(etcd):
-            launch.restart(etcd, expected_id)
+        is_rejoining = may_rejoin(etcd)  # only with the data of a learner that was rolled back
+        if not is_rejoining:
+            launch.restart(etcd, expected_id)  # does not return
     launch.prepare_first_start(etcd)
     claimant = launch.lock_data_directory(etcd)
-    if has_data:
+    if is_rejoining:
         launch.rename_leftovers(etcd)
-        launch.prepare_first_start(etcd)
+        launch.prepare_first_start(etcd)  # the WAL directory has just been moved aside
 
     import asyncio
 

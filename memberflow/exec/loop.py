@@ -62,13 +62,9 @@ async def boot(cluster: str, etcd: EtcdCommand, claimant: str, cluster_id: str) 
 
 def first_observation(cluster: str, etcd: EtcdCommand, claimant: str, cluster_id: str) -> Observation:
     """Return what is known without Temporal. Raises CommandError with USAGE if a name or a peer URL is invalid."""
-    checks = (("name", check_name, [etcd.name]), ("initial-advertise-peer-urls", check_peer_url, etcd.peer_urls))
-    for setting, check, values in checks:
-        try:
-            for value in values:
-                check(value)
-        except ValueError as error:
-            raise CommandError(USAGE, f"{etcd.describe(setting)}: {error}") from None
+    _check_setting(etcd, "name", check_name, etcd.name)
+    for url in etcd.peer_urls:
+        _check_setting(etcd, "initial-advertise-peer-urls", check_peer_url, url)
     peer_urls = _join_request(cluster, etcd.name, etcd.peer_urls).peer_urls
     # An earlier process has started that change's learner, and this one must not undo a cancellation of it.
     record = launch.read_join_record(etcd)
@@ -83,6 +79,13 @@ def first_observation(cluster: str, etcd: EtcdCommand, claimant: str, cluster_id
         cluster_id=cluster_id,
         paths=Paths(str(etcd.data_dir), str(launch.marker_path(etcd)), str(launch.join_record_path(etcd))),
     )
+
+
+def _check_setting(etcd: EtcdCommand, setting: str, check: Callable[[str], object], value: str) -> None:
+    try:
+        check(value)
+    except ValueError as error:
+        raise CommandError(USAGE, f"{etcd.describe(setting)}: {error}") from None
 
 
 class Boot:
@@ -115,7 +118,8 @@ class Boot:
 
     async def pause(self) -> None:
         """Sleep until the next step is due, or the disk changes."""
-        interval = min(_MAX_INTERVAL, max(_MIN_INTERVAL, (self._clock() - self._waiting_since) / 10))
+        waited = self._clock() - self._waiting_since
+        interval = min(_MAX_INTERVAL, max(_MIN_INTERVAL, waited / 10))
         await self._unless_disk_changes(asyncio.sleep(interval))
 
     def _update(self, **fields: Any) -> None:
@@ -131,8 +135,13 @@ class Boot:
         except (CommandError, RPCError) as error:
             self._update(status=_as_reason(error))
         etcd = self._etcd
-        self._update(disk=launch.read_disk(etcd), free_space=launch.read_free_space(etcd), now=self._clock())
-        self._update(identity=read_identity(etcd.wal_dir), join_record=launch.read_join_record(etcd))
+        self._update(
+            disk=launch.read_disk(etcd),
+            free_space=launch.read_free_space(etcd),
+            now=self._clock(),
+            identity=read_identity(etcd.wal_dir),
+            join_record=launch.read_join_record(etcd),
+        )
         self._update(sightings=update_sightings(self._observed))
         if self._observed.disk.has_marker and self._observed.is_joining:
             launch.remove_marker(etcd, "this machine is already joining a running cluster")
@@ -141,30 +150,37 @@ class Boot:
         """Read the open change first, so that the status is never older than the learner that the change has added."""
         observed = self._observed
         followed = self._observed.followed
-        ending = None
         change = await self._temporal.read_open_change(observed.cluster, observed.name, followed)
         open_run = followed.run if followed and not followed.ending else None
-        if change and (not open_run or open_run.workflow_id != change.run.workflow_id):
-            launch.log(f"following the open request to {self._describe(change.request)}")
-        if open_run and not change:
+        ending = None
+        if change:
+            is_followed = open_run is not None and open_run.workflow_id == change.run.workflow_id
+            if not is_followed:
+                launch.log(f"following the open request to {self._describe(change.request)}")
+        elif open_run:
             ending = await self._temporal.read_ending(open_run)
-        if ending and ending.outcome and ending.outcome.failure == Failure.OLD_MEMBER_GONE:
-            launch.log(
-                f"{ending.outcome.old_member} was removed by another change, so this machine does not replace it"
-            )
+        outcome = ending.outcome if ending else None
+        if outcome and outcome.failure == Failure.OLD_MEMBER_GONE:
+            launch.log(f"{outcome.old_member} was removed by another change, so this machine does not replace it")
         self._observed = with_change(observed, change, ending)
         probe = await self._temporal.probe(observed.cluster, observed.peer_urls)
-        self._update(status=probe.status or probe.problem, policy=probe.policy)
-        self._update(listed_peer_urls=probe.listed_peer_urls, may_be_new=probe.may_be_new)
+        self._update(
+            status=probe.status or probe.problem,
+            policy=probe.policy,
+            listed_peer_urls=probe.listed_peer_urls,
+            may_be_new=probe.may_be_new,
+        )
 
     async def _unless_disk_changes(self, work: Coroutine[Any, Any, None]) -> None:
         """Await `work`, but abandon it as soon as the disk changes."""
         task = asyncio.create_task(work)
         try:
-            while not (await asyncio.wait({task}, timeout=_DISK_POLL_INTERVAL))[0]:
+            while True:
+                done, _ = await asyncio.wait({task}, timeout=_DISK_POLL_INTERVAL)
+                if done:
+                    return task.result()
                 if launch.read_disk(self._etcd) != self._observed.disk:
-                    return
-            task.result()
+                    return None
         finally:
             task.cancel()
 
@@ -173,13 +189,18 @@ class Boot:
     async def _act(self, action: Action | Replace) -> None:
         if action is Action.BOOTSTRAP:
             _bootstrap(self._etcd, self._observed.cluster_id)
-        if action is Action.START:
+        elif action is Action.START:
             self._start_learner()
-        if action is Action.WITHDRAW_AND_RESTART:
-            await self._withdraw_for_late_data()
-        if action in (Action.RESTART, Action.WITHDRAW_AND_RESTART):
+        elif action is Action.RESTART:
             await self._restart_with_late_data()
-            return
+        elif action is Action.WITHDRAW_AND_RESTART:
+            await self._withdraw_for_late_data()
+            await self._restart_with_late_data()
+        else:
+            await self._send_to_temporal(action)
+
+    async def _send_to_temporal(self, action: Action | Replace) -> None:
+        """Claim, submit or cancel a change. An error is only logged, because the next step decides again."""
         try:
             if action is Action.CLAIM:
                 assert self._observed.change
@@ -225,9 +246,10 @@ class Boot:
         assert change
         member_env = build_member_env(status.members, member.id, self._etcd.name)
         launch.rename_leftovers(self._etcd)
-        launch.write_join_record(self._etcd, *change.run)
+        launch.write_join_record(self._etcd, change.run.workflow_id, change.run.run_id)
         for flag in required_flags(status):
-            if flag.lstrip("-").partition("=")[0] not in self._etcd.settings:
+            setting, _, _ = flag.lstrip("-").partition("=")
+            if setting not in self._etcd.settings:
                 launch.log(f"warning: this machine needs {flag} to match the voters")
         launch.log(f"starting {self._etcd.name} as learner {member.id}; it is promoted once it has caught up")
         launch.become_etcd(self._etcd, {setting_of(key): value for key, value in member_env.env().items()})
@@ -240,7 +262,8 @@ class Boot:
             fields = join.model_dump() | {"hold_before": request.hold_before}
             request = make_request(ReplaceRequest, **fields, old=action.member_id, only_if_down=True)
         self._update(is_joining=True)  # even if the response is lost
-        self._update(followed=Followed(await self._temporal.submit(request), request))
+        run = await self._temporal.submit(request)
+        self._update(followed=Followed(run, request))
         launch.log(f"requested to {self._describe(request)}")
         if action is Action.JOIN and isinstance(observed.status, ClusterStatus):
             for voter in observed.status.voters_in(State.DOWN):
@@ -249,12 +272,15 @@ class Boot:
     async def _withdraw(self, action: Action) -> None:
         change = self._observed.change
         assert change
-        cause = "the old member no longer counts as dead" if change.request.leaving else "a voter is down"
         if action is Action.RETRY:
             cause = "the learner has lost its log"
             # A replacement may already have removed its old member.
             resumed = {"ignore_missing": True} if isinstance(change.request, ReplaceRequest) else {}
             self._update(request_to_repeat=change.request.model_copy(update=resumed))
+        elif change.request.leaving:
+            cause = "the old member no longer counts as dead"
+        else:
+            cause = "a voter is down"
         launch.log(f"cancelling the request to {self._describe(change.request)}, because {cause}")
         launch.remove_join_record(self._etcd)  # after a restart, this cancellation would look like a person's
         await self._temporal.cancel(change.run, cause)
@@ -290,8 +316,10 @@ def _bootstrap(etcd: EtcdCommand, cluster_id: str) -> NoReturn:
 
 
 def _join_request(cluster: str, name: str, peer_urls: tuple[str, ...]) -> JoinRequest:
-    fields = {"requested_by": f"{caller_identity()} (exec)", "from_exec": True}
-    return make_request(JoinRequest, cluster=cluster, name=name, peer_urls=peer_urls, **fields)
+    requested_by = f"{caller_identity()} (exec)"
+    return make_request(
+        JoinRequest, cluster=cluster, name=name, peer_urls=peer_urls, requested_by=requested_by, from_exec=True
+    )
 
 
 def _as_reason(error: CommandError | RPCError) -> Reason:

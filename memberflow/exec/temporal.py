@@ -42,9 +42,11 @@ class Temporal:
             return None
         run = RunRef(status.run.workflow_id, status.run.run_id)
         request = followed.request if followed and followed.run == run else None
+        if request is None:
+            request = await self._read_request(run)
         return OpenChange(
             run,
-            request or await self._read_request(run),
+            request,
             member_id=status.view.member_id if status.view and status.has_added else "",
             is_stopping=bool(status.member_env_invalid_reason),
             cancel_requested=status.run.cancel_requested,
@@ -70,20 +72,24 @@ class Temporal:
         return RunRef(handle.id)
 
     async def claim(self, run: RunRef, claimant: str) -> None:
-        await (await self._handle(run)).signal("claim", claimant)
+        handle = await self._handle(run)
+        await handle.signal("claim", claimant)
 
     async def cancel(self, run: RunRef, cause: str) -> None:
         """Request cancellation of the change, unless it has ended."""
         client = await self._connect()
-        if (found := await find_run(client, run.workflow_id, run.run_id or None)) and found.is_open:
+        found = await find_run(client, run.workflow_id, run.run_id or None)
+        if found and found.is_open:
             await cancel(client, found, f"{caller_identity()}, because {cause}")
 
     async def _connect(self) -> Client:
-        self._client = self._client or await connect(self._settings, self._runtime)
+        if self._client is None:
+            self._client = await connect(self._settings, self._runtime)
         return self._client
 
     async def _handle(self, run: RunRef) -> Handle:
-        return (await self._connect()).get_workflow_handle(run.workflow_id, run_id=run.run_id or None)
+        client = await self._connect()
+        return client.get_workflow_handle(run.workflow_id, run_id=run.run_id or None)
 
     async def _read_request(self, run: RunRef) -> NewMemberRequest:
         request_type = JoinRequest if parse_change_id(run.workflow_id).operation == "join" else ReplaceRequest
