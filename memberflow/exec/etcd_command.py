@@ -69,10 +69,12 @@ class EtcdCommand:
             if not self.settings.get(setting):
                 raise CommandError(USAGE, f"{self.describe(setting)} is not set", "set it to this member's own value")
         # The overrides of a first start would hide such a conflict, and then every restart would fail.
-        for flag in () if self.config else _parse_flags(self.argv[1:])[0]:
-            if _variable(flag) in self.env:
-                message = f"both --{flag} and {_variable(flag)} are set, which etcd rejects"
-                raise CommandError(USAGE, message, "remove one of them")
+        if not self.config:
+            flags, _ = _parse_flags(self.argv[1:])
+            for flag in flags:
+                if _variable(flag) in self.env:
+                    message = f"both --{flag} and {_variable(flag)} are set, which etcd rejects"
+                    raise CommandError(USAGE, message, "remove one of them")
         for setting in _DISCOVERY_SETTINGS:
             if self.settings.get(setting):
                 message = f"{self.describe(setting)} is set, but discovery could bootstrap a new cluster"
@@ -84,7 +86,8 @@ class EtcdCommand:
     def check_bootstrap(self) -> None:
         """Raise CommandError with USAGE unless the initial cluster lists this member. etcd's default is one member."""
         entries = self.settings.get("initial-cluster", "").split(",")
-        if self.name not in (entry.partition("=")[0] for entry in entries):
+        names = [entry.partition("=")[0] for entry in entries]
+        if self.name not in names:
             message = f"the bootstrap marker needs {self.describe('initial-cluster')} to list {self.name}"
             raise CommandError(USAGE, message, "list every founding member there, or delete the marker to join instead")
 
@@ -112,10 +115,7 @@ def read_etcd_command(argv: Sequence[str], environment: Mapping[str, str] = os.e
     flags, positionals = _parse_flags(argv[1:])
     if path := flags.get("config-file") or env.get("ETCD_CONFIG_FILE"):
         config = _load_config(path)
-        # etcd converts the file to JSON, whose keys Go matches without regard to case.
-        values = ((str(key.value).lower(), value) for key, value in config.value if value.tag != _YAML_NULL)
-        settings = {key: value.value for key, value in values if isinstance(value.value, str)}
-        return EtcdCommand(tuple(argv), env, settings, positionals, config)
+        return EtcdCommand(tuple(argv), env, _settings_in(config), positionals, config)
     variables = {setting_of(key): value for key, value in env.items() if key.startswith("ETCD_") and value}
     return EtcdCommand(tuple(argv), env, variables | flags, positionals)
 
@@ -163,9 +163,20 @@ def _load_config(path: str) -> MappingNode:
         raise CommandError(USAGE, f"cannot read --config-file {path}: {error.strerror}") from None
     except yaml.YAMLError as error:
         # The parser's message quotes the file, which may contain a password.
-        line = f" (line {mark.line + 1})" if (mark := getattr(error, "problem_mark", None)) else ""
+        mark = getattr(error, "problem_mark", None)
+        line = f" (line {mark.line + 1})" if mark else ""
         raise CommandError(USAGE, f"--config-file {path} is not valid YAML{line}") from None
     return config
+
+
+def _settings_in(config: MappingNode) -> dict[str, str]:
+    """Return the settings that have a scalar value."""
+    settings = {}
+    for key, node in config.value:
+        if node.tag != _YAML_NULL and isinstance(node.value, str):
+            # etcd converts the file to JSON, whose keys Go matches without regard to case.
+            settings[str(key.value).lower()] = node.value
+    return settings
 
 
 def _patched_copy(config: MappingNode, overrides: Mapping[str, str], directory: Path) -> str:

@@ -90,7 +90,8 @@ def read_disk(command: EtcdCommand) -> Disk:
     """Return what the member has on disk. Raises CommandError with USAGE if it is unreadable, which is not lost."""
     wal_files = _list_directory(command.wal_dir)
     has_db = "db" in _list_directory(command.data_dir / "member" / "snap")
-    return Disk(any(name.endswith(".wal") for name in wal_files), has_db, _MARKER in wal_files)
+    has_wal = any(name.endswith(".wal") for name in wal_files)
+    return Disk(has_wal=has_wal, has_db=has_db, has_marker=_MARKER in wal_files)
 
 
 def read_free_space(command: EtcdCommand) -> FreeSpace | None:
@@ -103,7 +104,7 @@ def read_free_space(command: EtcdCommand) -> FreeSpace | None:
         return None
     if not data.f_blocks or not wal.f_blocks:
         return None
-    return FreeSpace(data.f_bavail * data.f_frsize, None if is_shared else wal.f_bavail * wal.f_frsize)
+    return FreeSpace(data=data.f_bavail * data.f_frsize, wal=None if is_shared else wal.f_bavail * wal.f_frsize)
 
 
 def write_join_record(command: EtcdCommand, workflow_id: str, run_id: str) -> None:
@@ -272,7 +273,8 @@ def rename_leftovers(command: EtcdCommand) -> None:
     """Move aside the remains of an earlier member. etcd would load them, or delete them with its WAL directory."""
     suffix = time.strftime("leftover-%Y%m%dT%H%M%SZ", time.gmtime())
     for directory in (command.data_dir / "member", command.wal_dir):
-        if any(not path.is_dir() and path.name != _JOIN_RECORD for path in directory.rglob("*")):
+        has_leftovers = any(not path.is_dir() and path.name != _JOIN_RECORD for path in directory.rglob("*"))
+        if has_leftovers:
             target = directory.with_name(f"{directory.name}.{suffix}-{os.urandom(2).hex()}")
             with _open_directory(command, directory.parent) as parent:
                 os.rename(directory.name, target.name, src_dir_fd=parent, dst_dir_fd=parent)
