@@ -27,7 +27,7 @@ async def serve_http(address: tuple[str, int], handlers: dict[str, Handler]) -> 
     When too many clients are connected, the oldest connection is dropped. Raises CommandError with UNAVAILABLE if the
     address cannot be bound.
     """
-    clients: dict[StreamWriter, None] = {}
+    clients: dict[StreamWriter, None] = {}  # an ordered set, oldest first
 
     async def serve(reader: StreamReader, writer: StreamWriter) -> None:
         if len(clients) >= _MAX_CLIENTS:
@@ -56,18 +56,32 @@ async def serve_http(address: tuple[str, int], handlers: dict[str, Handler]) -> 
 
 
 async def _handle_request(reader: StreamReader, writer: StreamWriter, handlers: dict[str, Handler]) -> None:
-    path = (await reader.readline()).decode().split()[1].partition("?")[0]
+    request_line = (await reader.readline()).decode()  # such as "GET /metrics?name=up HTTP/1.1"
+    target = request_line.split()[1]
+    path, _, _ = target.partition("?")
     while (await reader.readline()).strip():
         pass  # skip the headers
-    status, text = HTTPStatus.NOT_FOUND, f"not found; available paths: {', '.join(handlers)}\n"
-    if handler := handlers.get(path):
-        try:
-            text, is_ok = await handler()
-        except Exception as error:  # noqa: BLE001  (a probe must always get a response)
-            text, is_ok = f"internal error: {type(error).__name__}\n", False
-        status = HTTPStatus.OK if is_ok else HTTPStatus.SERVICE_UNAVAILABLE
+    status, text = await _respond(path, handlers)
     body = text.encode()
-    head = [f"HTTP/1.1 {status.value} {status.phrase}", "Content-Type: text/plain; version=0.0.4; charset=utf-8"]
-    head += [f"Content-Length: {len(body)}", "Connection: close", "", ""]
-    writer.write("\r\n".join(head).encode() + body)
+    head = (
+        f"HTTP/1.1 {status.value} {status.phrase}\r\n"
+        "Content-Type: text/plain; version=0.0.4; charset=utf-8\r\n"
+        f"Content-Length: {len(body)}\r\n"
+        "Connection: close\r\n"
+        "\r\n"
+    )
+    writer.write(head.encode() + body)
     await writer.drain()
+
+
+async def _respond(path: str, handlers: dict[str, Handler]) -> tuple[HTTPStatus, str]:
+    """Return the status and the body of the response."""
+    handler = handlers.get(path)
+    if handler is None:
+        return HTTPStatus.NOT_FOUND, f"not found; available paths: {', '.join(handlers)}\n"
+    try:
+        text, is_ok = await handler()
+    except Exception as error:  # noqa: BLE001  (a probe must always get a response)
+        return HTTPStatus.SERVICE_UNAVAILABLE, f"internal error: {type(error).__name__}\n"
+    status = HTTPStatus.OK if is_ok else HTTPStatus.SERVICE_UNAVAILABLE
+    return status, text
