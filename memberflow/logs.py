@@ -7,6 +7,7 @@ import re
 import sys
 import time
 from collections.abc import Callable, MutableMapping
+from dataclasses import dataclass
 from threading import Lock
 from typing import Any
 
@@ -38,7 +39,8 @@ def set_up_logs(level: int = logging.INFO) -> None:
 
     Workflow code must log through `workflow.logger`, which suppresses records during replay.
     """
-    workflow.logger.workflow_info_on_message = activity.logger.activity_info_on_message = False
+    workflow.logger.workflow_info_on_message = False
+    activity.logger.activity_info_on_message = False
     shared_processors: list[Any] = [
         structlog.contextvars.merge_contextvars,
         structlog.stdlib.add_log_level,
@@ -68,6 +70,15 @@ def set_up_logs(level: int = logging.INFO) -> None:
     )
 
 
+@dataclass
+class _Window:
+    """One minute of similar lines."""
+
+    started_at: float
+    #: How many lines it has had, including the suppressed ones.
+    lines: int = 0
+
+
 class RateLimitFilter(logging.Filter):
     """
     A thread-safe filter that limits how many similar warnings and errors are logged per minute.
@@ -80,34 +91,36 @@ class RateLimitFilter(logging.Filter):
         super().__init__()
         self._clock = clock
         self._lock = Lock()
-        # By logger and message fingerprint, the start of the one-minute window and the number of lines in it.
-        self._windows: dict[tuple[str, str], tuple[float, int]] = {}
+        # By logger and message fingerprint, with the least recently used first.
+        self._windows: dict[tuple[str, str], _Window] = {}
 
     def filter(self, record: logging.LogRecord) -> bool:
         if record.levelno < logging.WARNING:
             return True
         message = record.msg["event"] if isinstance(record.msg, dict) else record.getMessage()
+        fingerprint = _NUMBERS_AND_IDS.sub("", str(message))[:_MAX_FINGERPRINT_LENGTH]
         with self._lock:
-            is_allowed, suppressed = self._count(
-                (record.name, _NUMBERS_AND_IDS.sub("", str(message))[:_MAX_FINGERPRINT_LENGTH])
-            )
+            is_allowed, suppressed = self._count((record.name, fingerprint))
         if suppressed:
             message = f"{message} ({suppressed} similar lines suppressed)"
-            record.msg, record.args = {**record.msg, "event": message} if isinstance(record.msg, dict) else message, ()
+            record.msg = {**record.msg, "event": message} if isinstance(record.msg, dict) else message
+            record.args = ()
         return is_allowed
 
     def _count(self, key: tuple[str, str]) -> tuple[bool, int]:
         """Count a line. Return whether to log it, and how many were suppressed in a window that has just ended."""
         now = self._clock()
-        window_start, count = self._windows.pop(key, (now, 0))
-        window_ended = now - window_start >= 60
-        suppressed = max(0, count - _MAX_LINES_PER_MINUTE) if window_ended else 0
-        if window_ended:
-            window_start, count = now, 0
-        self._windows[key] = (window_start, count + 1)
+        window = self._windows.pop(key, _Window(now))
+        suppressed = 0
+        if now - window.started_at >= 60:
+            suppressed = max(0, window.lines - _MAX_LINES_PER_MINUTE)
+            window = _Window(now)
+        window.lines += 1
+        self._windows[key] = window
         if len(self._windows) > _MAX_TRACKED_MESSAGES:
-            del self._windows[next(iter(self._windows))]
-        return count < _MAX_LINES_PER_MINUTE, suppressed
+            least_recent = next(iter(self._windows))
+            del self._windows[least_recent]
+        return window.lines <= _MAX_LINES_PER_MINUTE, suppressed
 
 
 class ActivityLogContext(Interceptor):
