@@ -36,7 +36,8 @@ if ".".join(platform.python_version_tuple()[:2]) not in PYTHON_VERSIONS:
     sys.exit(2)  # a usage error
 
 current = Path(globals()["site_packages"]).parent
-for directory in current.parent.glob(f"{current.name.rpartition('_')[0]}_*"):
+executable_name, _, _ = current.name.rpartition("_")  # shiv appends the build ID
+for directory in current.parent.glob(f"{executable_name}_*"):
     # A .tmp suffix means that another process is still unpacking into the directory.
     if directory != current and directory.suffix != ".tmp" and not is_in_use(directory):
         shutil.rmtree(directory, ignore_errors=True)

@@ -156,8 +156,12 @@ def build_change_args(params: dict[str, Any], members: list[dict[str, Any]]) -> 
         return ["join", cluster, name, *url_args]
     # Stay idempotent after Temporal's retention period, when there is no longer a record of the old member's removal.
     is_voter = any(member["name"] == name and not member["is_learner"] for member in members)
-    flags = {"--ignore-missing": is_voter, "--clients-updated": params["clients_updated"]}
-    return ["replace", cluster, params["replaces"], name, *url_args, *(flag for flag, on in flags.items() if on)]
+    args = ["replace", cluster, params["replaces"], name, *url_args]
+    if is_voter:
+        args.append("--ignore-missing")
+    if params["clients_updated"]:
+        args.append("--clients-updated")
+    return args
 
 
 def expected_members(params: dict[str, Any], members: list[dict[str, Any]]) -> list[dict[str, Any]]:
@@ -170,18 +174,18 @@ def expected_members(params: dict[str, Any], members: list[dict[str, Any]]) -> l
         return remaining
     placeholder = {"name": name, "id": "(new)", "peer_urls": urls}
     new_member = next((member for member in remaining if set(member["peer_urls"]) & set(urls)), placeholder)
-    return [*(member for member in remaining if member is not new_member), {**new_member, "is_learner": False}]
+    others = [member for member in remaining if member is not new_member]
+    return [*others, {**new_member, "is_learner": False}]
 
 
 def format_members(members: list[dict[str, Any]]) -> str:
     """Format the members for diff mode, sorted and one per line."""
-    return "".join(
-        sorted(
-            f"{member['name']} {member['id']} {'learner' if member['is_learner'] else 'voter'}"
-            f" {' '.join(member['peer_urls'])}\n"
-            for member in members
-        )
-    )
+    lines = []
+    for member in members:
+        role = "learner" if member["is_learner"] else "voter"
+        urls = " ".join(member["peer_urls"])
+        lines.append(f"{member['name']} {member['id']} {role} {urls}\n")
+    return "".join(sorted(lines))
 
 
 def main() -> None:
@@ -194,12 +198,13 @@ def main() -> None:
     if module.check_mode:
         run_memberflow(module, *change_args, "--dry-run")
         module.exit_json(changed=diff["before"] != diff["after"], diff=diff)
-    until_args = ["--until", "added"] if params["state"] == "present" and params["until"] == "added" else []
+    returns_when_added = params["state"] == "present" and params["until"] == "added"
+    until_args = ["--until", "added"] if returns_when_added else []
     output = run_memberflow(module, *change_args, *until_args, "--timeout", params["timeout"])
     was_replaced = output["outcome"] == "replaced" and not output["attempts"]
     was_voter = output["outcome"] == "already-voter" or was_replaced
     # With `until: added`, the caller has yet to start etcd, so a voter that is down is only a warning.
-    if was_voter and not output.get("verified") and not until_args:
+    if was_voter and not output.get("verified") and not returns_when_added:
         message = (
             f"{params['name']} is already a voter, but could not be verified as healthy. If its data directory is "
             f"intact, start etcd with it. If the data is lost, {replace_hint(output['member_id'])}"
