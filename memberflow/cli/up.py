@@ -64,7 +64,7 @@ def up(
         raise CommandError(USAGE, f"clusters file {file} not found", "create it: `memberflow setup CLUSTER`")
     local_temporal.background = start(state_dir(), file, print_stderr, port, ui_port)
     info = local_temporal.background.info
-    actual = info | {"clusters_file": realpath(info["clusters_file"])}
+    actual = dict(info) | {"clusters_file": realpath(info["clusters_file"])}
     requested = {"clusters_file": realpath(file), "port": port, "ui_port": ui_port}
     if conflicts := [name for name, value in requested.items() if value not in (None, actual[name])]:
         options = ", ".join(f"{name.replace('_', ' ')}: {actual[name] or 'none'}" for name in conflicts)

@@ -17,7 +17,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 from tempfile import TemporaryFile
-from typing import Any
+from typing import TypedDict
 
 from memberflow.client.errors import UNAVAILABLE, USAGE, CommandError
 from memberflow.local.processes import start_python
@@ -34,13 +34,37 @@ _CONNECT_TIMEOUT = 10
 _MIN_FREE_BYTES = 5_000_000
 
 
+class SupervisorOptions(TypedDict):
+    """What a command passes to a new supervisor, as JSON. See `start`."""
+
+    #: The absolute paths of the clusters file and of the Temporal CLI.
+    clusters_file: str
+    temporal_cli: str
+    port: int | None
+    ui_port: int | None
+    #: The idle timeout, in seconds.
+    idle: float
+
+
+class SupervisorInfo(SupervisorOptions):
+    """What a supervisor tells each command that connects, as JSON."""
+
+    pid: int
+    task_queue: str
+    #: Temporal's address, such as "unix:/path/temporal.sock".
+    address: str
+    #: The URL of the UI, with its secret host name.
+    ui: str
+    #: Whether Temporal runs in a network namespace of its own.
+    isolated: bool
+
+
 class SupervisorConnection:
     """A command's connection to the supervisor."""
 
-    def __init__(self, directory: Path, connection: socket.socket, info: dict[str, Any]) -> None:
+    def __init__(self, directory: Path, connection: socket.socket, info: SupervisorInfo) -> None:
         self.directory = directory
         self.connection = connection
-        #: The supervisor's process ID, its addresses, and the options with which it was started.
         self.info = info
 
     def export_address(self) -> None:
@@ -107,9 +131,16 @@ def start(
     from memberflow.local.temporal_server import required_temporal
 
     check_state_directory(directory)
-    options = {"clusters_file": str(clusters_file.absolute()), "port": port, "ui_port": ui_port, "idle": idle}
     while (supervisor := find(directory)) is None:
-        launch(directory, options | {"temporal_cli": str(find_program(required_temporal(directory), report))})
+        temporal_cli = find_program(required_temporal(directory), report)
+        options = SupervisorOptions(
+            clusters_file=str(clusters_file.absolute()),
+            temporal_cli=str(temporal_cli),
+            port=port,
+            ui_port=ui_port,
+            idle=idle,
+        )
+        launch(directory, options)
     return supervisor
 
 
@@ -126,7 +157,7 @@ def check_state_directory(directory: Path) -> None:
         raise CommandError(USAGE, f"cannot write to {directory}: {error.strerror}", hint) from error
 
 
-def launch(directory: Path, options: dict[str, Any]) -> None:
+def launch(directory: Path, options: SupervisorOptions) -> None:
     """
     Start a supervisor, and wait until it or a concurrently started one is listening.
 

@@ -20,10 +20,10 @@ from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from secrets import randbelow
-from typing import Any
 from urllib.parse import quote, urlsplit
 
 from memberflow.client.errors import FAILED, CommandError
+from memberflow.local.background import SupervisorInfo
 from memberflow.local.processes import clean_environment, exit_with_parent, free_port
 from memberflow.local.temporal_server import (
     FAIRNESS,
@@ -50,7 +50,16 @@ _FORBIDDEN = (
 )
 
 
-async def serve(options: dict[str, Any]) -> int:
+class ProxyOptions(SupervisorInfo):
+    """What the supervisor passes to this process, as JSON in the variable PROXY."""
+
+    #: The state directory.
+    directory: str
+    #: The file descriptors of the inherited listeners: the UI's first, followed by Temporal's.
+    listeners: list[int]
+
+
+async def serve(options: ProxyOptions) -> int:
     """Run the server and the proxy until the server exits, and return its exit code."""
     directory, port, ui_port, ui_ip = Path(options["directory"]), free_port(), free_port(), "127.0.0.1"
     if not options["isolated"] and sys.platform == "linux":

@@ -19,10 +19,9 @@ import sys
 import time
 from contextlib import suppress
 from pathlib import Path
-from typing import Any
 
 from memberflow.client.errors import DONE, FAILED, UNAVAILABLE, USAGE, CommandError
-from memberflow.local.background import READY, RETRY_HINT, find
+from memberflow.local.background import READY, RETRY_HINT, SupervisorInfo, SupervisorOptions, find
 from memberflow.local.processes import clean_environment, start_python
 from memberflow.local.temporal_server import LOG_PREFIX, SQLITE_CORRUPTION_CODES, quarantine_database
 from memberflow.settings import task_queue
@@ -55,7 +54,7 @@ os.execvp(sys.argv[1], sys.argv[1:])
 class Supervisor:
     """Manages the Temporal and worker processes, and serves the commands that are connected as clients."""
 
-    def __init__(self, directory: Path, lock: int, options: dict[str, Any]) -> None:
+    def __init__(self, directory: Path, lock: int, options: SupervisorOptions) -> None:
         """Open the listeners. Raises CommandError (USAGE) if one cannot be opened."""
         self.directory, self.log = directory, directory / "up.log"
         #: For each process, the size of the log in bytes when it was last started.
@@ -69,12 +68,13 @@ class Supervisor:
         self.proxy_listeners = [ui, _unix_listener(directory / "temporal.sock")]
         if options["port"]:
             self.proxy_listeners.append(_port_listener(options["port"]))
-        self.info = {
+        self.info: SupervisorInfo = {
             **options,
             "pid": os.getpid(),
             "task_queue": task_queue(),
             "address": f"unix:{directory / 'temporal.sock'}",
             "ui": f"http://{secrets.token_hex(10)}.localhost:{ui.getsockname()[1]}",
+            "isolated": False,  # `run` finds out, before any command can connect
         }
         self.clients: set[asyncio.StreamWriter] = set()
         self.processes: dict[str, subprocess.Popen[bytes]] = {}
