@@ -71,7 +71,8 @@ class Release:
         if system not in self.archives:
             raise _Unavailable(f"none is pinned for {system}")
         file, digest = self.archives[system]
-        url, archive = f"{self.url}/{file}", target.with_name(file)
+        url = f"{self.url}/{file}"
+        archive = target.with_name(file)
         report(f"Downloading {url}")
         if (actual := _download(url, archive, report)) != digest:
             # Not _Unavailable: whoever can alter the download must not be able to select the fallback source instead.
@@ -98,7 +99,8 @@ class CondaPackage:
         if not installer:
             raise _Unavailable("none of micromamba, mamba and conda is on PATH")
         report(f"Installing {self.package} {self.version} from conda-forge with {installer}")
-        prefix, channel = target.with_name("prefix"), ("--override-channels", "--channel", "conda-forge")
+        prefix = target.with_name("prefix")
+        channel = ("--override-channels", "--channel", "conda-forge")
         spec = f"{self.package}=={self.version}"
         _run([installer, "create", "--yes", "--quiet", "--prefix", str(prefix), *channel, spec], report)
         shutil.copyfile(prefix / "bin" / name, target)  # it may be a link into the installer's own cache
@@ -373,7 +375,8 @@ def _download(url: str, target: Path, report: Report) -> str:
     from http.client import HTTPException
     from urllib.error import HTTPError
 
-    digest, reported_at = hashlib.sha256(), time.monotonic()
+    digest = hashlib.sha256()
+    reported_at = time.monotonic()
     try:
         with open_url(url) as response, target.open("wb") as file:
             total = f" of {response.length / 1e6:.1f}" if response.length else ""
@@ -413,7 +416,9 @@ def _extract(archive: Path, name: str, target: Path) -> None:
 
 def _run(command: Sequence[str], report: Report, cwd: Path | None = None, env: Mapping[str, str] | None = None) -> None:
     """Run an installer or a compiler, and report the elapsed time. If it fails, the reason is the end of its output."""
-    started_at, output, env = time.monotonic(), None, {**own_environment(), **(env or {})}
+    started_at = time.monotonic()
+    output = None
+    env = {**own_environment(), **(env or {})}
     with subprocess.Popen(
         command, cwd=cwd, env=env, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.STDOUT
     ) as process:

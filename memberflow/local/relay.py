@@ -119,7 +119,8 @@ class ResponseDropper(Relay):
     def handle_unary(self, path: str, request: bytes, context: Any) -> bytes:
         if not path.endswith(f"/{self.method}"):
             return super().handle_unary(path, request, context)
-        drop, self.has_dropped = not self.has_dropped, True
+        drop = not self.has_dropped
+        self.has_dropped = True
         sys.stdout.write("lost\n" if drop else "passed\n")  # a single write, because requests are concurrent
         sys.stdout.flush()
         if not drop:
@@ -161,7 +162,8 @@ class _ConnectionHandler(BaseRequestHandler):
     request: socket.socket
 
     def handle(self) -> None:
-        relay, client = self.server.relay, self.request
+        relay = self.server.relay
+        client = self.request
         relay.connections += 1
         self.server.open_sockets.add(client)
         try:

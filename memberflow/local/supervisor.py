@@ -56,7 +56,8 @@ class Supervisor:
 
     def __init__(self, directory: Path, lock: int, options: SupervisorOptions) -> None:
         """Open the listeners. Raises CommandError (USAGE) if one cannot be opened."""
-        self.directory, self.log = directory, directory / "up.log"
+        self.directory = directory
+        self.log = directory / "up.log"
         #: For each process, the size of the log in bytes when it was last started.
         self.log_offsets: dict[str, int] = {}
         # Every child inherits the lock, so no other supervisor can start until all of them have exited.
@@ -195,7 +196,8 @@ class Supervisor:
 
 def main() -> None:
     """Run the supervisor. Exit immediately if another one is already serving this state directory."""
-    directory, options = Path(sys.argv[1]), json.loads(sys.argv[2])
+    directory = Path(sys.argv[1])
+    options = json.loads(sys.argv[2])
     os.umask(0o077)
     try:
         lock = _acquire_lock(directory)
@@ -235,7 +237,9 @@ def _acquire_lock(directory: Path) -> int | None:
     The lock file contains the host name, because several machines may share a home directory. Raises CommandError if
     the lock stays held by another machine, or by processes that do not exit.
     """
-    path, hostname, started_at = directory / "up.lock", socket.gethostname(), time.monotonic()
+    path = directory / "up.lock"
+    hostname = socket.gethostname()
+    started_at = time.monotonic()
     lock = os.open(path, os.O_RDWR | os.O_CREAT, 0o600)
     while True:
         with suppress(BlockingIOError):

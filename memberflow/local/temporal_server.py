@@ -31,7 +31,8 @@ def required_temporal(directory: Path) -> Program:
     The dev server does not check which version wrote its database. An older one could drop state that it does not
     know, so the newest minor version that has opened the database becomes the minimum.
     """
-    database, version_file = directory / DATABASE, directory / _VERSION_FILE
+    database = directory / DATABASE
+    version_file = directory / _VERSION_FILE
     if not database.exists() or not version_file.exists():
         return TEMPORAL
     version = tuple(map(int, re.findall(rb"\d+", version_file.read_bytes())))
