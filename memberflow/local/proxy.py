@@ -61,12 +61,11 @@ class ProxyOptions(SupervisorInfo):
 
 async def serve(options: ProxyOptions) -> int:
     """Run the server and the proxy until the server exits, and return its exit code."""
-    directory, port, ui_port, ui_ip = Path(options["directory"]), free_port(), free_port(), "127.0.0.1"
-    if not options["isolated"] and sys.platform == "linux":
-        # Without a network namespace, the UI can be reached directly, bypassing the secret host name. A malicious web
-        # page would at least have to guess this address.
-        ui_ip = f"127.{randbelow(256)}.{randbelow(256)}.{randbelow(254) + 1}"
+    directory = Path(options["directory"])
     cli = options["temporal_cli"]
+    port = free_port()
+    ui_port = free_port()
+    ui_ip = _choose_ui_ip(is_isolated=options["isolated"])
     try:
         marker = prepare_database(directory, cli)  # the executable may have been replaced since it was selected
     except CommandError as error:
@@ -82,23 +81,46 @@ async def serve(options: ProxyOptions) -> int:
     assert server.stderr
     log_task = asyncio.create_task(_log_stream(server.stderr))
     if await server.stdout.readline():  # the server prints its first line once it is ready
-        if marker.exists():
-            command = [cli, *_SET_RETENTION, "--address", f"127.0.0.1:{port}"]
-            result = await asyncio.to_thread(subprocess.run, command, env=clean_environment(), stderr=subprocess.PIPE)
-            _log(result.stderr)
-            result.check_returncode()
-            marker.unlink()
-            # Otherwise the marker could reappear after a power failure, and the database would be deleted.
-            directory_fd = os.open(directory, os.O_RDONLY)
-            os.fsync(directory_fd)
-            os.close(directory_fd)
-        ui_listener, *temporal_listeners = (socket.socket(fileno=fd) for fd in options["listeners"])
-        await _listen(ui_listener, partial(_proxy_ui, (ui_ip, ui_port), urlsplit(options["ui"]).hostname))
-        for listener in temporal_listeners:
-            await _listen(listener, partial(_proxy_temporal, ("127.0.0.1", port)))
+        if marker.exists():  # the database is new
+            await _set_retention(cli, port)
+            _remove_durably(marker)
+        await _start_proxies(options, temporal=("127.0.0.1", port), ui=(ui_ip, ui_port))
         await server.stdout.read()
     await log_task
     return await server.wait()
+
+
+def _choose_ui_ip(*, is_isolated: bool) -> str:
+    if is_isolated or sys.platform != "linux":
+        return "127.0.0.1"
+    # Without a network namespace, the UI can be reached directly, bypassing the secret host name. A malicious web
+    # page would at least have to guess this address.
+    return f"127.{randbelow(256)}.{randbelow(256)}.{randbelow(254) + 1}"
+
+
+async def _set_retention(cli: str, port: int) -> None:
+    command = [cli, *_SET_RETENTION, "--address", f"127.0.0.1:{port}"]
+    result = await asyncio.to_thread(subprocess.run, command, env=clean_environment(), stderr=subprocess.PIPE)
+    _log(result.stderr)
+    result.check_returncode()
+
+
+def _remove_durably(marker: Path) -> None:
+    marker.unlink()
+    # Otherwise the marker could reappear after a power failure, and the database would be deleted.
+    directory = os.open(marker.parent, os.O_RDONLY)
+    os.fsync(directory)
+    os.close(directory)
+
+
+async def _start_proxies(options: ProxyOptions, *, temporal: tuple[str, int], ui: tuple[str, int]) -> None:
+    """Forward the connections of the inherited listeners to the server's own addresses."""
+    ui_listener, *temporal_listeners = (socket.socket(fileno=fd) for fd in options["listeners"])
+    secret_host = urlsplit(options["ui"]).hostname
+    assert secret_host
+    await _listen(ui_listener, partial(_proxy_ui, ui, secret_host))
+    for listener in temporal_listeners:
+        await _listen(listener, partial(_proxy_temporal, temporal))
 
 
 def _disable_news(cli: str, directory: Path) -> list[str]:
