@@ -180,5 +180,6 @@ def _parse_error(output: bytes) -> CommandError:
     try:
         return CommandError(*json.loads(last_line))
     except ValueError:
-        killed = CommandError(UNAVAILABLE, "the local Temporal dev server and worker were killed", RETRY_HINT)
-        return CommandError(UNAVAILABLE, last_line) if last_line else killed
+        if last_line:
+            return CommandError(UNAVAILABLE, last_line)
+        return CommandError(UNAVAILABLE, "the local Temporal dev server and worker were killed", RETRY_HINT)

@@ -29,6 +29,7 @@ from memberflow.settings import task_queue
 # Exit codes after which a restart would not help. A process that was killed is restarted, and so is a worker that lost
 # its connection to Temporal.
 _FATAL_EXIT_CODES = {"worker": (FAILED, USAGE), "temporal": (FAILED,)}
+_DEFAULT_UI_PORT = 8233
 # All times are in seconds.
 _RESTART_DELAY = 1.0
 _IDLE_CHECK_INTERVAL = 60.0
@@ -64,7 +65,7 @@ class Supervisor:
         self.lock = lock
         self.idle_timeout = options["idle"]
         self.listener = _unix_listener(directory / "up.sock")
-        ui = _port_listener(options["ui_port"] or 8233, or_any=not options["ui_port"])
+        ui = _port_listener(options["ui_port"] or _DEFAULT_UI_PORT, or_any=not options["ui_port"])
         # The listeners that the proxy inherits. It expects the UI's first, followed by Temporal's.
         self.proxy_listeners = [ui, _unix_listener(directory / "temporal.sock")]
         if options["port"]:
@@ -77,6 +78,8 @@ class Supervisor:
             "ui": f"http://{secrets.token_hex(10)}.localhost:{ui.getsockname()[1]}",
             "isolated": False,  # `run` finds out, before any command can connect
         }
+        #: The command prefix that isolates Temporal. `run` looks for one once the worker is starting.
+        self.netns_prefix: list[str] = []
         self.clients: set[asyncio.StreamWriter] = set()
         self.processes: dict[str, subprocess.Popen[bytes]] = {}
         self.stopped = asyncio.Event()
@@ -123,18 +126,25 @@ class Supervisor:
 
     def _start(self, name: str) -> None:
         """Start the named process. It exits with the supervisor, because its stdin is closed then."""
-        env = {**os.environ, "TEMPORAL_ADDRESS": self.info["address"]}
-        if name == "worker":
-            arguments, prefix, fds = ("-c", _WORKER_SCRIPT), [], []
-            env["MEMBERFLOW_CLUSTERS"] = self.info["clusters_file"]
-        else:
-            arguments, prefix = ("-m", "memberflow.local.proxy"), self.netns_prefix
-            fds = [listener.fileno() for listener in self.proxy_listeners]
-            # Passed in the environment, because command-line arguments are visible to every user of the machine.
-            env["PROXY"] = json.dumps({**self.info, "directory": str(self.directory), "listeners": fds})
         self.log_offsets[name] = self.log.stat().st_size
-        self.processes[name] = start_python(
-            *arguments, prefix=prefix, env=env, stdin=subprocess.PIPE, pass_fds=[self.lock, *fds]
+        env = {**os.environ, "TEMPORAL_ADDRESS": self.info["address"]}
+        self.processes[name] = self._start_worker(env) if name == "worker" else self._start_temporal(env)
+
+    def _start_worker(self, env: dict[str, str]) -> subprocess.Popen[bytes]:
+        env = {**env, "MEMBERFLOW_CLUSTERS": self.info["clusters_file"]}
+        return start_python("-c", _WORKER_SCRIPT, env=env, stdin=subprocess.PIPE, pass_fds=[self.lock])
+
+    def _start_temporal(self, env: dict[str, str]) -> subprocess.Popen[bytes]:
+        listeners = [listener.fileno() for listener in self.proxy_listeners]
+        # Passed in the environment, because command-line arguments are visible to every user of the machine.
+        options = json.dumps({**self.info, "directory": str(self.directory), "listeners": listeners})
+        return start_python(
+            "-m",
+            "memberflow.local.proxy",
+            prefix=self.netns_prefix,
+            env={**env, "PROXY": options},
+            stdin=subprocess.PIPE,
+            pass_fds=[self.lock, *listeners],
         )
 
     async def _supervise(self, name: str) -> CommandError:
@@ -171,11 +181,10 @@ class Supervisor:
         while True:
             await asyncio.sleep(min(self.idle_timeout, _IDLE_CHECK_INTERVAL))
             last_activity = self.last_activity
-            if (
-                self.clients
-                or time.monotonic() < last_activity + self.idle_timeout
-                or await asyncio.to_thread(self._has_open_changes)
-            ):
+            was_recently_used = time.monotonic() < last_activity + self.idle_timeout
+            if self.clients or was_recently_used:
+                continue
+            if await asyncio.to_thread(self._has_open_changes):
                 continue
             if self.last_activity == last_activity:  # no client connected in the meantime
                 message = "the local Temporal dev server and worker stopped after being idle"
@@ -219,8 +228,10 @@ def _last_error(log: str, name: str) -> tuple[str, str | None]:
     recognized by LOG_PREFIX. If the process printed no error, its last line is used as the message.
     """
     all_lines = log.strip().splitlines() or [""]
-    is_temporal = name == "temporal"
-    lines = [line.removeprefix(LOG_PREFIX) for line in all_lines if line.startswith(LOG_PREFIX) == is_temporal]
+    if name == "temporal":
+        lines = [line.removeprefix(LOG_PREFIX) for line in all_lines if line.startswith(LOG_PREFIX)]
+    else:
+        lines = [line for line in all_lines if not line.startswith(LOG_PREFIX)]
     hint = None
     for line in reversed(lines):
         if line.startswith("Next: "):
@@ -253,7 +264,8 @@ def _acquire_lock(directory: Path) -> int | None:
         owner = path.read_text()
         # On this machine, a previous supervisor may still be shutting down. If the file names another machine, wait
         # only long enough for a new owner to write its name.
-        if time.monotonic() > started_at + (_LOCK_TIMEOUT if owner == hostname else 1):
+        timeout = _LOCK_TIMEOUT if owner == hostname else 1
+        if time.monotonic() > started_at + timeout:
             hint = "run the command on that machine, or set XDG_STATE_HOME to a directory that is not shared"
             raise CommandError(UNAVAILABLE, f"{directory} is in use by memberflow on {owner}", hint)
         time.sleep(0.05)
