@@ -74,7 +74,8 @@ class Release:
         url = f"{self.url}/{file}"
         archive = target.with_name(file)
         report(f"Downloading {url}")
-        if (actual := _download(url, archive, report)) != digest:
+        actual = _download(url, archive, report)
+        if actual != digest:
             # Not _Unavailable: whoever can alter the download must not be able to select the fallback source instead.
             hint = f"check whether a proxy alters downloads, or install {name} yourself and put it on PATH"
             message = f"{url} has the SHA-256 {actual}, not the pinned {digest}"
@@ -95,7 +96,7 @@ class CondaPackage:
         return f"{name}-{self.version}-conda"
 
     def fetch(self, name: str, target: Path, report: Report) -> None:
-        installer = next(filter(None, map(shutil.which, ("micromamba", "mamba", "conda"))), None)
+        installer = shutil.which("micromamba") or shutil.which("mamba") or shutil.which("conda")
         if not installer:
             raise _Unavailable("none of micromamba, mamba and conda is on PATH")
         report(f"Installing {self.package} {self.version} from conda-forge with {installer}")
@@ -273,7 +274,8 @@ class _Search:
         return path.absolute()
 
     def installed(self) -> Path | None:
-        if not (on_path := shutil.which(self.program.name)):
+        on_path = shutil.which(self.program.name)
+        if not on_path:
             self.failures.append(f"PATH: {self.program.name} not found")
         elif path := self.check("PATH", Path(on_path)):
             return path
@@ -281,16 +283,23 @@ class _Search:
         return self.check("installation", own) if own.exists() else None
 
     def cached(self) -> Path | None:
-        paths = dict.fromkeys(map(self._cache_path, self.sources))
-        return next(filter(None, (self.check("cache", path) for path in paths)), None)
+        candidates = dict.fromkeys(map(self._cache_path, self.sources))  # two sources may share a path
+        for candidate in candidates:
+            if path := self.check("cache", candidate):
+                return path
+        return None
 
     def fetched(self, report: Report) -> Path | None:
         try:
-            with cache_lock(self.program.name, report):  # another process may have fetched it in the meantime
-                return self.cached() or next(filter(None, (self._fetch(s, report) for s in self.sources)), None)
+            with cache_lock(self.program.name, report):
+                if path := self.cached():  # another process may have fetched it in the meantime
+                    return path
+                for source in self.sources:
+                    if path := self._fetch(source, report):
+                        return path
         except OSError as error:
             self.failures.append(f"cache: cannot write to {cache_dir()} ({error.strerror}); set MEMBERFLOW_CACHE")
-            return None
+        return None
 
     def _fetch(self, source: Source, report: Report) -> Path | None:
         target = self._cache_path(source)
@@ -349,11 +358,12 @@ def store(source: Source, name: str, target: Path, report: Report) -> None:
     shutil.rmtree(work, ignore_errors=True)  # left behind by a process that was killed
     work.mkdir()
     try:
-        source.fetch(name, work / name, report)
-        (work / name).chmod(0o755)
-        with (work / name).open("rb") as file:
+        executable = work / name
+        source.fetch(name, executable, report)
+        executable.chmod(0o755)
+        with executable.open("rb") as file:
             os.fsync(file.fileno())
-        (work / name).replace(target)
+        executable.replace(target)
     finally:
         shutil.rmtree(work, ignore_errors=True)
 
@@ -400,18 +410,25 @@ def _extract(archive: Path, name: str, target: Path) -> None:
     import tarfile
     import zipfile
 
-    def copy(files: Iterator[IO[bytes] | None]) -> None:
-        if not (file := next(filter(None, files), None)):
-            raise _Unavailable(f"{archive.name} does not contain {name}")
-        with file, target.open("wb") as output:
-            shutil.copyfileobj(file, output)
-
     if archive.suffix == ".zip":
         with zipfile.ZipFile(archive) as zipped:
-            copy(zipped.open(entry) for entry in zipped.namelist() if Path(entry).name == name)
+            for path in zipped.namelist():
+                if Path(path).name == name:
+                    _save(zipped.open(path), target)
+                    return
     else:
         with tarfile.open(archive) as tar:
-            copy(tar.extractfile(entry) for entry in tar if Path(entry.name).name == name)
+            for entry in tar:
+                file = tar.extractfile(entry) if Path(entry.name).name == name else None  # None for a directory, too
+                if file:
+                    _save(file, target)
+                    return
+    raise _Unavailable(f"{archive.name} does not contain {name}")
+
+
+def _save(file: IO[bytes], target: Path) -> None:
+    with file, target.open("wb") as output:
+        shutil.copyfileobj(file, output)
 
 
 def _run(command: Sequence[str], report: Report, cwd: Path | None = None, env: Mapping[str, str] | None = None) -> None:
