@@ -90,8 +90,7 @@ async def start_demo(binary: Path, directory: Path, cleanup: ExitStack, report: 
         return time.monotonic()
 
     serving = asyncio.get_running_loop().run_in_executor(None, start_cluster)
-    # Retrieve the exception, in case an interrupt arrives before the future is awaited.
-    serving.add_done_callback(lambda future: future.cancelled() or future.exception())
+    serving.add_done_callback(_retrieve_exception)
 
     report("Starting a local Temporal dev server and a memberflow worker")
     clusters = directory / "clusters.toml"
@@ -99,3 +98,9 @@ async def start_demo(binary: Path, directory: Path, cleanup: ExitStack, report: 
     background = start(directory, clusters, report)
     cleanup.callback(background.kill)
     return Demo(members, proxies, background, await serving)
+
+
+def _retrieve_exception(future: asyncio.Future[float]) -> None:
+    """Keep asyncio from logging the future's exception if an interrupt arrives before it is awaited."""
+    if not future.cancelled():
+        future.exception()

@@ -15,6 +15,7 @@ from threading import Lock, Thread
 from typing import Any
 
 _EPHEMERAL_RANGE_FILE = Path("/proc/sys/net/ipv4/ip_local_port_range")
+_DEFAULT_EPHEMERAL_RANGE = (32768, 60999)
 # Lower ports are commonly used by databases and other services.
 _MIN_PORT = 15000
 _BLOCK_SIZE = 50
@@ -29,10 +30,12 @@ def claimed_ports(first_block: int) -> Iterator[int]:
     ports, starting at `first_block`. It holds a block for its lifetime by binding the block's first port over UDP,
     which only one process can do.
     """
-    low, high = 32768, 60999
+    low, high = _DEFAULT_EPHEMERAL_RANGE
     with suppress(OSError):
         low, high = (int(end) for end in _EPHEMERAL_RANGE_FILE.read_text().split())
-    ports = [*range(_MIN_PORT, low), *range(high + 1, 65536)] or [*range(1024, 65536)]
+    ports = [*range(_MIN_PORT, low), *range(high + 1, 65536)]
+    if not ports:
+        ports = list(range(1024, 65536))
     blocks = [ports[first : first + _BLOCK_SIZE] for first in range(0, len(ports), _BLOCK_SIZE)]
     first_block %= len(blocks)
     for block in blocks[first_block:] + blocks[:first_block]:
@@ -76,7 +79,9 @@ def start_python(
     defaults to this process's.
     """
     env = dict(os.environ if env is None else env)
-    path = [str(Path(__file__).parents[2]), *filter(None, [env.get("PYTHONPATH")])]
+    path = [str(Path(__file__).parents[2])]
+    if inherited := env.get("PYTHONPATH"):
+        path.append(inherited)
     env |= {"PYTHONPATH": os.pathsep.join(path), "PYTHONSAFEPATH": "1"}
     return subprocess.Popen([*prefix, sys.executable, *arguments], env=env, start_new_session=True, **options)
 

@@ -119,11 +119,11 @@ class ResponseDropper(Relay):
     def handle_unary(self, path: str, request: bytes, context: Any) -> bytes:
         if not path.endswith(f"/{self.method}"):
             return super().handle_unary(path, request, context)
-        drop = not self.has_dropped
+        is_first = not self.has_dropped
         self.has_dropped = True
-        sys.stdout.write("lost\n" if drop else "passed\n")  # a single write, because requests are concurrent
+        sys.stdout.write("lost\n" if is_first else "passed\n")  # a single write, because requests are concurrent
         sys.stdout.flush()
-        if not drop:
+        if not is_first:
             return super().handle_unary(path, request, context)
         client_done = Event()
         context.add_callback(client_done.set)
@@ -172,9 +172,8 @@ class _ConnectionHandler(BaseRequestHandler):
             def is_allowed(data: bytes) -> bool:
                 return is_grpc or not data.startswith(b"GET ") or relay.allows_http(data)
 
-            with socket.create_connection(
-                ("127.0.0.1", self.server.grpc_port if is_grpc else relay.upstream)
-            ) as backend:
+            port = self.server.grpc_port if is_grpc else relay.upstream
+            with socket.create_connection(("127.0.0.1", port)) as backend:
                 Thread(target=_copy, args=(client, backend, is_allowed), daemon=True).start()
                 _copy(backend, client)
         except OSError:
@@ -183,9 +182,12 @@ class _ConnectionHandler(BaseRequestHandler):
             self.server.open_sockets.discard(client)
 
 
-def _copy(source: socket.socket, target: socket.socket, is_allowed: Callable[[bytes], bool] = bool) -> None:
+def _copy(source: socket.socket, target: socket.socket, is_allowed: Callable[[bytes], bool] | None = None) -> None:
+    """Copy data until the source closes, or sends something that is not allowed."""
     with suppress(OSError):
-        while (data := source.recv(65536)) and is_allowed(data):
+        while data := source.recv(65536):
+            if is_allowed and not is_allowed(data):
+                break
             target.sendall(data)
     with suppress(OSError):
         target.shutdown(socket.SHUT_WR)
