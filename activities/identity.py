@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Iterator
 from contextlib import contextmanager
 
-from activities.clusters_file import Clusters
+from activities.clusters import Clusters
 from activities.past_changes import last_successful_outcome
 from activities.temporal_client import TemporalClient
 from memberflow.membership.etcd import Etcd
