@@ -151,7 +151,7 @@ class Inspections:
                 )
                 return Probe(policy, problem=error.reason, may_be_new=may_be_new)
             peer_urls = normalize_peer_urls(etcd, status, probe_input.peer_urls[:MAX_PEER_URLS])
-            if peer_urls and not any(m.is_learner for m in status.with_peer_urls(peer_urls)):
+            if peer_urls and not any(m.is_learner for m in status.members_at(peer_urls)):
                 # `exec` logs stalled and diverged voters while it waits, which takes a health check. If that check
                 # fails, the status is still valid.
                 with suppress(MemberflowError):

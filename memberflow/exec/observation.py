@@ -157,7 +157,7 @@ class Observation:
         """The members that the worker finds at this machine's peer URLs, or the one that its change has adopted."""
         if not isinstance(self.status, ClusterStatus):
             return ()
-        found = self.status.with_peer_urls(self.listed_peer_urls or self.peer_urls)
+        found = self.status.members_at(self.listed_peer_urls or self.peer_urls)
         adopted_id = self.change.member_id if self.change else ""
         return tuple(m for m in (*self.status.voters, *self.status.learners) if m in found or m.id == adopted_id)
 
