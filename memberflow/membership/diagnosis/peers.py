@@ -44,7 +44,7 @@ def _warn_partitioned(status: ClusterStatus, first: Member, second: Member) -> W
     addresses = [host_port_of(m.peer_urls[0]) or (m.peer_urls[0], 0) for m in (first, second)]
     hosts, ports = (" and ".join(dict.fromkeys(map(str, values))) for values in zip(*addresses, strict=True))
     return Warn(
-        f"{first.name or first.id} and {second.name or second.id} cannot reach each other",
+        f"{first.name_or_id} and {second.name_or_id} cannot reach each other",
         f"open port {ports} between {hosts} in both directions",
         code=Code.PEERS_DISCONNECTED,
     )
@@ -52,8 +52,8 @@ def _warn_partitioned(status: ClusterStatus, first: Member, second: Member) -> W
 
 def _warn_unreachable_peer_url(member: Member, peers: list[Member], *, from_all_peers: bool) -> Warn:
     """Warn about a member that `peers` cannot dial. It appears healthy, because it dials them itself."""
-    peer_names = join_words(peer.name or peer.id for peer in peers)
-    message = f"{peer_names} cannot reach {member.name or member.id} at its peer URL {member.peer_urls[0]}"
+    peer_names = join_words(peer.name_or_id for peer in peers)
+    message = f"{peer_names} cannot reach {member.name_or_id} at its peer URL {member.peer_urls[0]}"
     if not from_all_peers:
         hint = f"open that port to {peer_names}"
     elif member.is_learner:  # MemberUpdate would turn it into a voter, but only in the member lists (etcd#21694)

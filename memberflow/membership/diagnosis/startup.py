@@ -90,7 +90,7 @@ def _advice_on_exit(status: ClusterStatus, context: StepContext) -> Iterator[str
     unequal = 'If it still exits with "member count is unequal"'
     if (source := member_list_source(status)) and source.id not in status.readers:
         yield (
-            f"{unequal}, it got an outdated member list from {source.name or source.id}, which may be stalled: start "
+            f"{unequal}, it got an outdated member list from {source.name_or_id}, which may be stalled: start "
             "it again once that voter has recovered or has been stopped"
         )
     else:

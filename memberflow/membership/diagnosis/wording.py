@@ -118,12 +118,12 @@ def describe_divergence(status: ClusterStatus, cluster: str) -> Warn | None:
         return Warn(message, hint, code=Code.VOTERS_DIVERGED)
     # The leader comes first, because new members copy its data.
     odd = sorted(_members_by_id(status, status.diverged), key=lambda m: (m.id != status.leader, m.name))
-    message = f"the data of {join_words(m.name or m.id for m in odd)} has diverged from the majority's ({revisions})"
+    message = f"the data of {join_words(m.name_or_id for m in odd)} has diverged from the majority's ({revisions})"
     return Warn(message, _hint_for_diverged_voter(status, cluster, odd[0]), code=Code.VOTERS_DIVERGED)
 
 
 def _hint_for_diverged_voter(status: ClusterStatus, cluster: str, voter: Member) -> str:
-    name = voter.name or voter.id
+    name = voter.name_or_id
     hint = f"replace {name} before any other change: `{replace_command(cluster, voter.id)}`"
     if any(alarm.kind == "CORRUPT" for alarm in status.alarms):  # the alarm outlives the member, and blocks a join
         hint = (
@@ -143,7 +143,7 @@ def _hint_for_diverged_voter(status: ClusterStatus, cluster: str, voter: Member)
 def format_revisions(status: ClusterStatus) -> str:
     """List the revisions of the members that were compared, as in "revisions: etcd-1 52, etcd-2 22"."""
     members = sorted(_members_by_id(status, status.revisions), key=lambda m: (m.name, m.id))
-    return "revisions: " + ", ".join(f"{m.name or m.id} {status.revisions[m.id]}" for m in members)
+    return "revisions: " + ", ".join(f"{m.name_or_id} {status.revisions[m.id]}" for m in members)
 
 
 def describe_voters(status: ClusterStatus) -> str:
@@ -234,13 +234,13 @@ def hint_for_down_voters(status: ClusterStatus, default_hint: str) -> str:
 def hint_for_unreachable_voters(status: ClusterStatus, voters: Collection[Member]) -> str:
     """Return the hint for voters that this worker cannot reach, or an empty string if there are none."""
     hints = []
-    if names := ", ".join(m.name or m.id for m in voters if m.id in status.rejecting):
+    if names := ", ".join(m.name_or_id for m in voters if m.id in status.rejecting):
         hints.append(f"make the TLS and auth settings of {names} and of the clusters file match")
     others = [m for m in voters if m.id not in status.rejecting]
     starting = [m for m in others if m.id in (*status.statuses, *status.listening) or _describe_backlog(status, m)]
-    if names := ", ".join(m.name or m.id for m in starting):
+    if names := ", ".join(m.name_or_id for m in starting):
         hints.append(f"wait for {names} to catch up, and check its log if it does not")
-    if names := ", ".join(m.name or m.id for m in others if m not in starting):
+    if names := ", ".join(m.name_or_id for m in others if m not in starting):
         hints.append(hint_for_endpoints(names))
     return "; ".join(hints)
 
@@ -252,8 +252,8 @@ def hint_for_endpoints(names: str) -> str:
 
 def describe_missing_metrics(status: ClusterStatus, members: Collection[Member]) -> str:
     """Return why these members' `/metrics` could not be read."""
-    slow = join_words(m.name or m.id for m in members if m.id in status.page_timeouts)
-    others = join_words(m.name or m.id for m in members if m.id not in status.page_timeouts)
+    slow = join_words(m.name_or_id for m in members if m.id in status.page_timeouts)
+    others = join_words(m.name_or_id for m in members if m.id not in status.page_timeouts)
     causes = (slow and f"timed out at {slow}", others and f"is unavailable at the client URL of {others}")
     return f"`/metrics` {', and '.join(filter(None, causes))}"
 
