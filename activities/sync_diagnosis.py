@@ -8,7 +8,7 @@ from dataclasses import replace
 from memberflow.membership.config.allow import Allow
 from memberflow.membership.diagnosis.startup import diagnose_not_started
 from memberflow.membership.etcd import Etcd
-from memberflow.membership.model.status import ClusterStatus
+from memberflow.membership.model.status import ClusterStatus, RaftState
 from memberflow.membership.model.verdicts import StepContext, Wait
 from memberflow.membership.reasons.codes import Code
 from memberflow.membership.reasons.errors import MemberflowError
@@ -96,7 +96,7 @@ class SnapshotDiagnosis:
         `now` is the current time and `waited` is the time in this phase, both in seconds.
         """
         raft_progress = status.progress.get(self._context.member_id)
-        if raft_progress is None or raft_progress.state == "StateReplicate":
+        if raft_progress is None or raft_progress.state == RaftState.REPLICATE:
             return wait
         if now >= self._next_poll_at:
             # Each leader has its own counter, so only an increase is meaningful.

@@ -7,7 +7,7 @@ from dataclasses import dataclass, field, replace
 
 from memberflow.exec.disk import Disk, FreeSpace, Identity, Paths, RunRef
 from memberflow.membership.config.policy import Policy
-from memberflow.membership.model.status import ClusterStatus, Member, State
+from memberflow.membership.model.status import ClusterStatus, Member, RaftState, State
 from memberflow.membership.reasons.failures import Failure
 from memberflow.membership.reasons.reason import Reason
 from memberflow.payloads.outcomes import Outcome
@@ -223,7 +223,7 @@ def _sight_own_member(observed: Observation, status: ClusterStatus) -> Sightings
         return replace(observed.sightings, up_via_leader_since=None)
     [member] = observed.members
     previous = observed.sightings if member.id == observed.sightings.member_id else Sightings()
-    is_replicating_learner = member.is_learner and status.raft_state(member.id) == "StateReplicate"
+    is_replicating_learner = member.is_learner and status.raft_state(member.id) == RaftState.REPLICATE
     up_since = None
     if status.state(member) is State.UP_VIA_LEADER or is_replicating_learner:
         up_since = observed.now if previous.up_via_leader_since is None else previous.up_via_leader_since

@@ -19,6 +19,7 @@ from memberflow.membership.model.status import (
     FAILED,
     ClusterStatus,
     Member,
+    RaftState,
     State,
     foreign_learners,
     has_never_started,
@@ -215,7 +216,7 @@ def _decide_as_member(observed: Observation, status: ClusterStatus) -> Action | 
     [member] = observed.members
     is_ours = change is not None and change.member_id == member.id
     if (member.is_learner or is_ours) and has_never_started(status, member):
-        if status.raft_state(member.id) == "StateSnapshot":
+        if status.raft_state(member.id) == RaftState.SNAPSHOT:
             message = f"the leader is sending a snapshot to {member.label}, which may be running on another machine"
             return Wait(message, code=Code.POSSIBLE_CLONE)
         if change and is_ours:

@@ -20,7 +20,7 @@ from memberflow.etcd.evidence.reads import LOCAL_LIST_REQUEST, STATUS_REQUEST, R
 from memberflow.etcd.evidence.status_check import CheckResult
 from memberflow.etcd.scheduler import Scheduler
 from memberflow.etcd.transport.rpc import PAGE_TIMEOUT, Page
-from memberflow.membership.model.status import ClusterStatus, Member, State
+from memberflow.membership.model.status import ClusterStatus, Member, RaftState, State
 from memberflow.membership.reasons.errors import MemberflowError
 from memberflow.membership.reasons.etcd_errors import Kind, has_kind
 
@@ -186,8 +186,8 @@ class ContactCheck:
             return False
         if member.is_learner:
             has_started = bool(member.name or progress.match)
-            return has_started and progress.state == "StateProbe"
-        return progress.state in ("StateProbe", "StateReplicate")
+            return has_started and progress.state == RaftState.PROBE
+        return progress.state in (RaftState.PROBE, RaftState.REPLICATE)
 
     def run(self) -> Contact:
         """Ask the leader. This may commit a raft entry, and wait for up to SILENCE_PERIOD."""
@@ -221,7 +221,7 @@ class ContactCheck:
     def _commit_if_replicating(self, member_ids: Collection[str]) -> bool:
         """Commit an entry if the leader would send it to any of these members. Return False if that has failed."""
         try:
-            if any(self._status.raft_state(i) == "StateReplicate" for i in member_ids):
+            if any(self._status.raft_state(i) == RaftState.REPLICATE for i in member_ids):
                 self._commit()
         except MemberflowError:
             return False
@@ -268,7 +268,7 @@ class ContactCheck:
             known = self._traffic.get(member.id)
             traffic = known if known == latest else latest
             self._traffic[member.id] = traffic
-            is_connected = member.id in connected or status.raft_state(member.id) != "StateProbe"
+            is_connected = member.id in connected or status.raft_state(member.id) != RaftState.PROBE
             period = SILENCE_PERIOD if is_connected else DISCONNECTED_SILENCE_PERIOD
             remaining[member.id] = round(period - max(0.0, asked_at - traffic.since), 3)
         return remaining

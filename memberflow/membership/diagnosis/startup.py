@@ -5,17 +5,17 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from memberflow.membership.model.member_env import member_list_source
-from memberflow.membership.model.status import ClusterStatus
+from memberflow.membership.model.status import ClusterStatus, RaftState
 from memberflow.membership.model.verdicts import StepContext
 from memberflow.membership.reasons.errors import MemberflowError
 from memberflow.membership.reasons.etcd_errors import Kind, has_kind
 from memberflow.membership.reasons.reason import Reason
 
 # What the leader's Raft progress state means for a member that has not started.
-_LEADER_VIEW_BY_STATE = {
-    "StateProbe": "the leader gets no response from it",
-    "StateSnapshot": "the leader is sending it a snapshot",
-    "StateReplicate": "the leader can reach it",
+_LEADER_VIEW_BY_STATE: dict[str, str] = {
+    RaftState.PROBE: "the leader gets no response from it",
+    RaftState.SNAPSHOT: "the leader is sending it a snapshot",
+    RaftState.REPLICATE: "the leader can reach it",
 }
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable
 from dataclasses import replace
 
-from memberflow.membership.model.status import DISCONNECTED, FAILED, ClusterStatus, Member, State
+from memberflow.membership.model.status import DISCONNECTED, FAILED, ClusterStatus, Member, RaftState, State
 from memberflow.membership.model.verdicts import Warn
 from memberflow.membership.names import is_valid_name, try_parse_url
 from memberflow.membership.reasons.codes import Code
@@ -69,7 +69,7 @@ def hint_for_foreign_learner(cluster: str, status: ClusterStatus, learner: Membe
     if not learner.name:
         return f"finish its join with `{join_command(cluster, peer_urls=learner.peer_urls)}`, or {remove_hint}"
     progress = status.progress.get(learner.id)
-    if learner.id not in status.statuses and (progress is None or progress.state == "StateProbe"):
+    if learner.id not in status.statuses and (progress is None or progress.state == RaftState.PROBE):
         return f"{remove_hint}, since it is unresponsive"
     return f"promote it with `memberflow join {cluster} {learner.name}`" if is_valid_name(learner.name) else remove_hint
 
@@ -209,7 +209,7 @@ def _describe_backlog(status: ClusterStatus, voter: Member) -> str:
     progress, leader = status.progress.get(voter.id), status.progress.get(status.leader)
     if progress is None or leader is None or status.state(voter) is not State.UNKNOWN:
         return ""
-    if progress.state == "StateSnapshot":
+    if progress.state == RaftState.SNAPSHOT:
         return "the leader is sending it a snapshot"
     return "it may be catching up with the leader's log" if progress.match < leader.match else ""
 
