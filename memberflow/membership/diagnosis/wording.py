@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable
 from dataclasses import replace
 
-from memberflow.membership.model.status import DISCONNECTED, FAILED, ClusterStatus, Member, RaftState, State
+from memberflow.membership.model.status import DISCONNECTED, FAILED, AlarmKind, ClusterStatus, Member, RaftState, State
 from memberflow.membership.model.verdicts import Warn
 from memberflow.membership.names import is_valid_name, try_parse_url
 from memberflow.membership.reasons.codes import Code
@@ -125,7 +125,9 @@ def describe_divergence(status: ClusterStatus, cluster: str) -> Warn | None:
 def _hint_for_diverged_voter(status: ClusterStatus, cluster: str, voter: Member) -> str:
     name = voter.name_or_id
     hint = f"replace {name} before any other change: `{replace_command(cluster, voter.id)}`"
-    if any(alarm.kind == "CORRUPT" for alarm in status.alarms):  # the alarm outlives the member, and blocks a join
+    if any(
+        alarm.kind == AlarmKind.CORRUPT for alarm in status.alarms
+    ):  # the alarm outlives the member, and blocks a join
         hint = (
             f"remove {name} with `memberflow remove {cluster} {voter.id} --force`, run `etcdctl alarm disarm`, and "
             f"then add a member with `memberflow join {cluster} NAME --peer-url URL`"
