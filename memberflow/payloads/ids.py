@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-from typing import Literal, NamedTuple
+from typing import NamedTuple
 
+from memberflow.membership.model.requested_change import Operation
 from memberflow.membership.names import is_valid_name
-
-Operation = Literal["join", "remove", "replace"]
 
 # The workflow type for each operation.
 WORKFLOW_TYPES: dict[str, str] = {"join": "JoinMember", "remove": "RemoveMember", "replace": "ReplaceMember"}

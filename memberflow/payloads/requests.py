@@ -13,13 +13,13 @@ from pydantic import (
 )
 
 from memberflow.membership.config.strict_model import StrictModel
-from memberflow.membership.model.requested_change import RequestedChange
+from memberflow.membership.model.requested_change import Operation, RequestedChange
 from memberflow.membership.model.status import ClusterStatus, Member
 from memberflow.membership.model.verdicts import Check
 from memberflow.membership.names import MAX_PEER_URLS, MemberName, Name, PeerUrl
 from memberflow.membership.reasons.commands import format_command
 from memberflow.payloads.force_help import FORCE_HELP
-from memberflow.payloads.ids import Operation, change_id
+from memberflow.payloads.ids import change_id
 
 # The maximum length, in characters, of the name of whoever requests or cancels a change.
 MAX_REQUESTER_LENGTH = 200
