@@ -20,6 +20,7 @@ from memberflow.client.errors import DONE, USAGE, CommandError
 from memberflow.exec.disk import Disk, FreeSpace, RunRef
 from memberflow.exec.etcd_command import EtcdCommand, read_etcd_command
 from memberflow.exec.wal import read_identity
+from memberflow.membership.names import normalize_hex_id
 from memberflow.membership.reasons.escaping import escape_control_chars
 
 # etcd 3.5 to 3.7 replaces the whole WAL directory when it creates its WAL, so a marker in there works only once.
@@ -57,7 +58,7 @@ def parse_cluster_id(value: str | None) -> str:
     """Return --cluster-id as etcd logs it, or "" if it is not set. Raises CommandError with USAGE if it is invalid."""
     if value is None:
         return ""
-    digits = value.lower().removeprefix("0x").lstrip("0")
+    digits = normalize_hex_id(value)
     if not 0 < len(digits) <= 16 or digits.strip("0123456789abcdef"):
         hint = "use the hex ID that `memberflow status CLUSTER --json` shows"
         raise CommandError(USAGE, f"--cluster-id: {value!r} is not a cluster ID", hint)
