@@ -38,7 +38,7 @@ class OpenChange:
     @property
     def presumed_down(self) -> str:
         """For a replacement with `only_if_down`, the old member as given in the request. Otherwise empty."""
-        return self.request.leaving if self.request.requires_down else ""
+        return self.request.leaving if self.request.requested_change.only_if_down else ""
 
 
 @dataclass(frozen=True)

@@ -302,7 +302,7 @@ def _change_presumes_no_data(observed: Observation) -> bool:
     data = observed.identity
     if data and observed.change and data.member_id == observed.change.member_id:
         return False  # it is the data of that change's own learner
-    return followed.request.requires_down or observed.owns(followed.request)
+    return followed.request.requested_change.only_if_down or observed.owns(followed.request)
 
 
 def _wait_without_status(observed: Observation, problem: Reason) -> Wait:

@@ -72,11 +72,6 @@ class ChangeRequest(Request):
         return ""
 
     @property
-    def requires_down(self) -> bool:
-        """Whether the old member may be removed only while it is down."""
-        return False
-
-    @property
     def requested_change(self) -> RequestedChange:
         """The request as the rules see it."""
         return RequestedChange(self.operation)
@@ -220,10 +215,6 @@ class ReplaceRequest(NewMemberRequest, OldMemberRequest):
     @property
     def leaving(self) -> str:
         return self.old
-
-    @property
-    def requires_down(self) -> bool:
-        return self.only_if_down
 
     @property
     def requested_change(self) -> RequestedChange:
