@@ -16,7 +16,7 @@ from memberflow.membership.config.duration import format_duration
 from memberflow.membership.config.policy import MIN_DOWNTIME
 from memberflow.membership.diagnosis.wording import describe_failure, replace_command
 from memberflow.membership.model.status import (
-    FAILED,
+    FAILED_STATES,
     ClusterStatus,
     Member,
     RaftState,
@@ -102,7 +102,7 @@ def failing_voters(observed: Observation) -> dict[str, Reason]:
             problem = "may be in a crash loop: its downtime keeps starting again"
         elif state is State.CUT_OFF:
             problem = "has failed: it is cut off from the leader"
-        elif state in FAILED and state is not State.DOWN:
+        elif state in FAILED_STATES and state is not State.DOWN:
             problem = f"has failed: it is {describe_failure(status, voter)}"
         else:
             continue

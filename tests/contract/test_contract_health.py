@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from backends import add_started
 
-from memberflow.membership.model.status import FAILED, State
+from memberflow.membership.model.status import FAILED_STATES, State
 from support.harness.core import eventually
 
 
@@ -22,7 +22,7 @@ def test_only_the_health_check_reveals_a_hung_disk(backend):
         status = backend.etcd.check_status()
         assert status.state(follower) is State.UNCHECKED
         status = backend.etcd.with_health(status)
-        assert status.voters_in(*FAILED) == (follower,)
+        assert status.voters_in(*FAILED_STATES) == (follower,)
         assert status.state(follower) == State.STALLED
     eventually(lambda: len(check_health(backend).voters_in(State.HEALTHY)) == 3, "the voter to recover")
 

@@ -5,7 +5,15 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable
 from dataclasses import replace
 
-from memberflow.membership.model.status import DISCONNECTED, FAILED, AlarmKind, ClusterStatus, Member, RaftState, State
+from memberflow.membership.model.status import (
+    DISCONNECTED_STATES,
+    FAILED_STATES,
+    AlarmKind,
+    ClusterStatus,
+    Member,
+    RaftState,
+    State,
+)
 from memberflow.membership.model.verdicts import Warn
 from memberflow.membership.names import is_valid_name, try_parse_url
 from memberflow.membership.reasons.codes import Code
@@ -89,7 +97,7 @@ def describe_unresponsive_voter(cluster: str, status: ClusterStatus, voter: Memb
             code=Code.VOTER_NEVER_STARTED,
         )
     message = describe_voter_state(status, voter)
-    if status.state(voter) not in DISCONNECTED:
+    if status.state(voter) not in DISCONNECTED_STATES:
         return Warn(message, hint_for_unreachable_voters(status, (voter,)), code=Code.VOTER_UNREACHABLE)
     replace_it = f"replace it: `{replace_command(cluster, voter.id)}`"
     if status.state(voter) is State.CUT_OFF:
@@ -156,13 +164,13 @@ def describe_voters(status: ClusterStatus) -> str:
 
 def describe_unhealthy_voters(status: ClusterStatus) -> str:
     """Describe each voter that is not known to be healthy. The result is empty if there is none."""
-    groups = (FAILED, (State.DEFRAGMENTING,), (State.UP_VIA_LEADER,), (State.UNKNOWN,))
+    groups = (FAILED_STATES, (State.DEFRAGMENTING,), (State.UP_VIA_LEADER,), (State.UNKNOWN,))
     return "; ".join(describe_voter_state(status, voter) for states in groups for voter in status.voters_in(*states))
 
 
 def unhealthy_voters_code(status: ClusterStatus) -> Code:
     """Return the reason code for a cluster in which at least one voter is not healthy."""
-    if status.voters_in(*DISCONNECTED):
+    if status.voters_in(*DISCONNECTED_STATES):
         return Code.VOTER_DOWN if status.voters_in(State.DOWN) else Code.VOTER_CUT_OFF
     return Code.MEMBER_STALLED if status.voters_in(State.STALLED, State.DEFRAGMENTING) else Code.VOTER_UNREACHABLE
 
@@ -230,7 +238,7 @@ def hint_for_down_voters(status: ClusterStatus, default_hint: str) -> str:
     endpoints_hint = hint_for_unreachable_voters(status, status.voters_in(State.UNKNOWN, State.UP_VIA_LEADER))
     if not endpoints_hint:
         return default_hint
-    return f"{default_hint}; {endpoints_hint}" if status.voters_in(*FAILED) else endpoints_hint
+    return f"{default_hint}; {endpoints_hint}" if status.voters_in(*FAILED_STATES) else endpoints_hint
 
 
 def hint_for_unreachable_voters(status: ClusterStatus, voters: Collection[Member]) -> str:

@@ -15,7 +15,7 @@ from memberflow.membership.diagnosis.wording import (
 )
 from memberflow.membership.model.failure_tolerance import has_quorum
 from memberflow.membership.model.status import (
-    CONNECTED,
+    CONNECTED_STATES,
     ClusterStatus,
     State,
 )
@@ -121,7 +121,7 @@ def wait_if_leader_cannot_dial(status: ClusterStatus, required: int, request: st
     etcd's strict reconfiguration check counts only the leader's own connections, although raft works over those that
     the followers have dialed (`mayAddMember` and `mayRemoveMember` in server/etcdserver/server.go).
     """
-    if sum(not status.cannot_dial(status.leader, m.id) for m in status.voters_in(*CONNECTED)) >= required:
+    if sum(not status.cannot_dial(status.leader, m.id) for m in status.voters_in(*CONNECTED_STATES)) >= required:
         return None
     message = f"etcd will not {request} while {'; '.join(describe_disconnected_peers(status))}"
     return Wait(message, code=Code.PEERS_DISCONNECTED, stuck=True)
