@@ -150,7 +150,7 @@ class StepInput:
     #: The member env that was published. A wait ends if it becomes outdated before the new member has started.
     member_env: MemberEnv | None = None
     #: The ID of the foreign learner that the change is waiting for. Empty if there is none.
-    foreign: str = ""
+    foreign_learner_id: str = ""
     #: The voters' client URLs, from the change's last status check.
     voter_urls: tuple[str, ...] = ()
 
