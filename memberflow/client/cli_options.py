@@ -30,7 +30,9 @@ async def read_cli_options(client: Client, run: Run) -> CliOptions:
     if CLI_OPTIONS not in run.info.memo.fields:
         return CliOptions()
     try:
-        options = read_payload(CliOptions, (await client.data_converter.decode([run.info.memo.fields[CLI_OPTIONS]]))[0])
+        [decoded] = await client.data_converter.decode([run.info.memo.fields[CLI_OPTIONS]])
+        options = read_payload(CliOptions, decoded)
     except ValidationError:
         return CliOptions()
-    return options if options.env_file is None or _PLAIN_PATH.fullmatch(options.env_file) else CliOptions()
+    is_safe_to_show = options.env_file is None or _PLAIN_PATH.fullmatch(options.env_file)
+    return options if is_safe_to_show else CliOptions()

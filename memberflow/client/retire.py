@@ -81,7 +81,8 @@ class Retirement:
         plan = await fetch_change_plan(client, settings, self._request, self._revision_conflicts)
         if refusal := refuse_changed_id(plan.status, self._cluster_id):
             raise self._held_back(refusal)
-        if plan.old_member and not any(check.verdict.code == Failure.WRONG_CLUSTER for check in plan.checks):
+        is_wrong_cluster = any(check.verdict.code == Failure.WRONG_CLUSTER for check in plan.checks)
+        if plan.old_member and not is_wrong_cluster:
             self._cluster_id = plan.status.cluster_id
         if plan.status.health:
             self._revision_conflicts = plan.status.health.revision_conflicts
@@ -92,13 +93,23 @@ class Retirement:
         return plan.old_member is None
 
     def _require_passed(self, checks: Sequence[Check]) -> None:
-        """Only a wait for the lock is left to the removal, which has to queue for it or might never get it."""
-        waits = (c.verdict for c in checks if isinstance(c.verdict, Wait) and c.verdict.code != Code.QUEUED)
-        if obstacle := first_refusal(checks) or next(waits, None):
-            raise self._held_back(obstacle)
+        """
+        Raise CommandError if a check refuses the removal or makes it wait.
+
+        Only a wait for the lock is left to the removal, which has to queue for it or might never get it.
+        """
+        if refusal := first_refusal(checks):
+            raise self._held_back(refusal)
+        for check in checks:
+            if isinstance(check.verdict, Wait) and check.verdict.code != Code.QUEUED:
+                raise self._held_back(check.verdict)
 
     async def _cancel_own_changes(self, client: Client) -> None:
-        """The machine's own request must not outlive it: a queued replacement would remove a voter for nobody."""
+        """
+        Cancel an open join or replacement that adds this machine, and raise CommandError until it has closed.
+
+        The machine's own request must not outlive it: a queued replacement would remove a voter for nobody.
+        """
         for operation in ("join", "replace"):
             run = await find_run(client, change_id(self._request.cluster, operation, self._request.member))
             if run and run.is_open:
@@ -109,9 +120,10 @@ class Retirement:
 
     async def _finish_removal(self, client: Client) -> None:
         """Raise CommandError if the removal that was submitted is still open, or has not succeeded."""
-        removal, self._removal = self._removal, None
+        removal = self._removal
         if removal is None:
             return
+        self._removal = None
         try:
             with suppress(TimeoutError, WorkflowFailureError):
                 await asyncio.wait_for(removal.result(), _REMOVAL_TIMEOUT)
