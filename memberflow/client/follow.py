@@ -47,41 +47,60 @@ async def follow(
     now = asyncio.get_running_loop().time
     started_at = last_server_response = last_worker_response = now()
     status: ChangeStatus | None = None
-    long_poll: asyncio.Task[None] | None = None
+    watcher = _CloseWatcher(handle)
     try:
         while True:
-            request_count = 1
             try:
                 status = await read_change_status(client, handle, status)
-                last_server_response, request_count = now(), status.request_count
+            except RPCError as error:
+                request_count = 1
+                if message := describe_interruption(error, now() - last_server_response):
+                    yield TemporalUnavailable(message)
+            else:
+                request_count = status.request_count
+                last_server_response = now()
                 if status.view or status.end:
                     last_worker_response = last_server_response
-                status = replace(
-                    status, worker_unresponsive=last_server_response - last_worker_response > _OUTAGE_REPORT_DELAY
-                )
+                worker_silence = last_server_response - last_worker_response
+                status = replace(status, worker_unresponsive=worker_silence > _OUTAGE_REPORT_DELAY)
                 yield status
                 if status.end:
                     return
-            except RPCError as error:
-                if message := describe_interruption(error, now() - last_server_response):
-                    yield TemporalUnavailable(message)
             elapsed = now() - started_at
             remaining = float("inf") if timeout is None else timeout.total_seconds() - elapsed
             if remaining <= 0:
                 return
-            # A reset closes the run but not the change, so a finished long poll is replaced by one for the new run.
-            # A paused run gets no long poll, because the SDK would retry it about fifty times per second.
             is_paused = status is not None and bool(status.run.unpause_hint)
-            if long_poll and (long_poll.done() or is_paused):
-                long_poll.cancel()
-                long_poll = None
-            elif not is_paused:
-                long_poll = long_poll or asyncio.create_task(_wait_until_closed(handle))
-            delay = min(poll_interval(elapsed, request_count), remaining)
-            await (asyncio.wait({long_poll}, timeout=delay) if long_poll else asyncio.sleep(delay))
+            await watcher.sleep(min(poll_interval(elapsed, request_count), remaining), is_paused=is_paused)
     finally:
-        if long_poll:
-            long_poll.cancel()
+        watcher.stop()
+
+
+class _CloseWatcher:
+    """Keeps a long poll on a change, so that the sleep between two polls ends as soon as its run closes."""
+
+    def __init__(self, handle: Handle) -> None:
+        self._handle = handle
+        self._long_poll: asyncio.Task[None] | None = None
+
+    async def sleep(self, seconds: float, *, is_paused: bool) -> None:
+        if is_paused:
+            # The SDK would retry a long poll on a paused run about fifty times per second.
+            self.stop()
+        elif self._long_poll is None:
+            self._long_poll = asyncio.create_task(_wait_until_closed(self._handle))
+        elif self._long_poll.done():
+            # A reset closes the run but not the change. The next call starts a long poll for the new run.
+            self.stop()
+        if self._long_poll:
+            await asyncio.wait({self._long_poll}, timeout=seconds)
+        else:
+            await asyncio.sleep(seconds)
+
+    def stop(self) -> None:
+        if self._long_poll:
+            self._long_poll.cancel()
+            self._long_poll = None
 
 
 def poll_interval(elapsed: float, request_count: int) -> float:
