@@ -61,22 +61,46 @@ def alternatives(annotation: Any) -> tuple[Any, ...]:
 def _without_unknowns(annotation: Any, data: object) -> object:
     """Rewrite `data` so that it has only the fields and values that `annotation` knows."""
     options = [option for option in alternatives(annotation) if option is not NoneType]
-    origin, arguments = get_origin(options[0]), get_args(options[0])
-    if isinstance(data, list) and origin in (tuple, list) and arguments[1:] in ((), (...,)):
-        return [_without_unknowns(arguments[0], item) for item in data]
-    if isinstance(data, dict) and origin is dict:
-        return {key: _without_unknowns(arguments[1], value) for key, value in data.items()}
-    if isinstance(data, dict) and options[0] is Policy:
-        return {key: value for key, value in data.items() if _is_valid_policy({key: value})}
-    if isinstance(data, dict) and field_types(options[0]):
-        types = field_types(_choose_by_kind(options, data.get("kind")))
-        return {key: _without_unknowns(types[key], value) for key, value in data.items() if key in types}
-    if isinstance(data, str) and all(choices(option) and data not in choices(option) for option in options):
+    if isinstance(data, list):
+        return _rewrite_array(options[0], data)
+    if isinstance(data, dict):
+        return _rewrite_object(options, data)
+    if isinstance(data, str) and all(_lacks_choice(option, data) for option in options):
         if any(UNKNOWN in choices(option) for option in options):
             return UNKNOWN
         if NoneType in alternatives(annotation):
             return None
     return data
+
+
+def _rewrite_array(annotation: Any, items: list[object]) -> list[object]:
+    """Rewrite the items of a `list[T]` or a `tuple[T, ...]`. Any other array is left as it is."""
+    if get_origin(annotation) not in (tuple, list):
+        return items
+    item_type, *other_types = get_args(annotation)
+    if other_types not in ([], [...]):
+        return items
+    return [_without_unknowns(item_type, item) for item in items]
+
+
+def _rewrite_object(options: list[Any], data: dict[str, object]) -> dict[str, object]:
+    """Rewrite a mapping, a policy, or the fields of a model. `options` has several types only for a union of models."""
+    annotation = options[0]
+    if get_origin(annotation) is dict:
+        _, value_type = get_args(annotation)
+        return {key: _without_unknowns(value_type, value) for key, value in data.items()}
+    if annotation is Policy:
+        return {key: value for key, value in data.items() if _is_valid_policy({key: value})}
+    if field_types(annotation):
+        types = field_types(_choose_by_kind(options, data.get("kind")))
+        return {key: _without_unknowns(types[key], value) for key, value in data.items() if key in types}
+    return data
+
+
+def _lacks_choice(annotation: Any, value: str) -> bool:
+    """Return whether `annotation` is a `Literal` or an enum that does not have this value."""
+    known = choices(annotation)
+    return bool(known) and value not in known
 
 
 def _is_valid_policy(data: object) -> bool:
@@ -89,5 +113,8 @@ def _is_valid_policy(data: object) -> bool:
 
 def _choose_by_kind(models: list[type], kind: object) -> type:
     """Return the member of a union that has this `kind`, or else the one for unknown kinds, or else the first."""
-    matches = (m for wanted in (kind, UNKNOWN) for m in models if wanted in choices(field_types(m).get("kind")))
-    return next(matches, models[0])
+    for wanted in (kind, UNKNOWN):
+        for model in models:
+            if wanted in choices(field_types(model).get("kind")):
+                return model
+    return models[0]
