@@ -143,11 +143,8 @@ def render_details(view: ChangeView) -> str:
         lines += _render_outcome(view.end)
     if view.waiting_for:
         lines += ["", f"**Waiting for:** {_with_code(view.waiting_for, view.wait_code)}"]
-    if view.progress and view.progress.hint:
-        first, *others = map(escape_markdown, view.progress.hint.splitlines())
-        lines += ["", f"**Next:** {first}", *(f"- {line}" for line in others)]
-    if view.progress and (sync_progress := _describe_sync_progress(view.progress)):
-        lines += ["", f"**Sync:** {sync_progress} (see *Pending Activities* for live progress)"]
+    if view.progress:
+        lines += _render_progress(view.progress)
     if view.member_id:
         lines += ["", f"**Member ID:** {view.member_id}"]
     if view.attempts:
@@ -163,19 +160,43 @@ def _render_steps(view: ChangeView) -> list[str]:
     """List the steps that have run, the current one, and those that are still ahead."""
     step_list = StepList(view.operation, view.member, view.old_member or None, view.remove_first)
     current = view.current_step(view.progress, view.wait_code)
-    past = step_list.before(current, view.seconds)
-    states = dict.fromkeys(past, "done")
-    if current is UIStep.ROLLBACK or (view.end and view.end.failure):
-        states.update((step, "stopped") for step in [step for step in past if step is not UIStep.ROLLBACK][-1:])
-    if view.end and view.end.outcome not in ("rolled-back", "cancelled") and UIStep.ROLLBACK in past:
-        states[UIStep.ROLLBACK] = "ended"  # the outcome says whether the learner is gone
-    lines = [f"- {escape_markdown(step_list.title(step))}: {state}" for step, state in states.items()]
-    if current:
-        state = view.start_deadline.describe(UTC) if current is UIStep.START and view.start_deadline else "in progress"
-        lines.append(f"- **{escape_markdown(step_list.title(current))}: {state}**")
-    if current and current is not UIStep.ROLLBACK:
+
+    def title(step: UIStep) -> str:
+        return escape_markdown(step_list.title(step))
+
+    states = _states_of_past_steps(view, step_list.before(current, view.seconds), current)
+    lines = [f"- {title(step)}: {state}" for step, state in states.items()]
+    if current is None:
+        return lines
+    if current is UIStep.START and view.start_deadline:
+        lines.append(f"- **{title(current)}: {view.start_deadline.describe(UTC)}**")
+    else:
+        lines.append(f"- **{title(current)}: in progress**")
+    if current is not UIStep.ROLLBACK:
         ahead = step_list.steps[step_list.steps.index(current) + 1 :]
-        lines += [f"- {escape_markdown(step_list.title(step))}" for step in ahead if step in step_list.numbered]
+        lines += [f"- {title(step)}" for step in ahead if step in step_list.numbered]
+    return lines
+
+
+def _states_of_past_steps(view: ChangeView, past: list[UIStep], current: UIStep | None) -> dict[UIStep, str]:
+    """Return how each step that has run came to its end: done, stopped or ended."""
+    states = dict.fromkeys(past, "done")
+    forward_steps = [step for step in past if step is not UIStep.ROLLBACK]
+    has_stopped = current is UIStep.ROLLBACK or bool(view.end and view.end.failure)
+    if has_stopped and forward_steps:
+        states[forward_steps[-1]] = "stopped"
+    if UIStep.ROLLBACK in past and view.end and view.end.outcome not in ("rolled-back", "cancelled"):
+        states[UIStep.ROLLBACK] = "ended"  # the outcome says whether the learner is gone
+    return states
+
+
+def _render_progress(progress: SyncProgress) -> list[str]:
+    lines = []
+    if progress.hint:
+        first, *others = map(escape_markdown, progress.hint.splitlines())
+        lines += ["", f"**Next:** {first}", *(f"- {line}" for line in others)]
+    if description := _describe_sync_progress(progress):
+        lines += ["", f"**Sync:** {description} (see *Pending Activities* for live progress)"]
     return lines
 
 
@@ -185,7 +206,8 @@ def _render_outcome(outcome: Outcome) -> list[str]:
         lines += ["", f"**Reason:** {escape_markdown(outcome.reason)}"]
     if outcome.hint:
         lines += ["", f"**Next:** {escape_markdown(outcome.hint)}"]
-    if outcome.failure and (heading := runbook_heading(outcome.failure)):
+    heading = runbook_heading(outcome.failure) if outcome.failure else None
+    if heading:
         lines += ["", f'**Runbook:** section "{heading}"']
     return lines
 
