@@ -10,8 +10,10 @@ from memberflow.membership.names import is_valid_name
 # The workflow type for each operation.
 WORKFLOW_TYPES: dict[str, str] = {"join": "JoinMember", "remove": "RemoveMember", "replace": "ReplaceMember"}
 
-#: The operation that appears in the workflow ID of an apply, and the apply's workflow type.
-APPLY, APPLY_TYPE = "apply", "ApplyMembers"
+#: The operation that appears in the workflow ID of an apply.
+APPLY = "apply"
+#: The workflow type of an apply.
+APPLY_TYPE = "ApplyMembers"
 
 #: The memo key for the member env. Only the change's own workflow writes it.
 MEMBER_ENV = "member_env"
@@ -83,7 +85,8 @@ def is_lock_id(workflow_id: str) -> bool:
 
 def operation_of(cluster: str, workflow_id: str) -> str:
     """Return the operation in a workflow ID, or "" if it is not a join, removal or replacement in this cluster."""
-    parts = workflow_id.split(":")
-    if len(parts) != 4 or parts[:2] != ["memberflow", cluster] or not is_valid_name(parts[3]):
-        return ""
-    return parts[2] if parts[2] in WORKFLOW_TYPES else ""
+    match workflow_id.split(":"):
+        case ["memberflow", named_cluster, operation, member]:
+            if named_cluster == cluster and operation in WORKFLOW_TYPES and is_valid_name(member):
+                return operation
+    return ""

@@ -72,9 +72,14 @@ class HealthSummary:
 
     @classmethod
     def of(cls, status: ClusterStatus) -> HealthSummary:
-        versions = sorted({s.version for s in status.statuses.values()}, key=parse_version)
-        tolerance = max(0, failure_tolerance(status))
-        return cls(len(status.voters), len(status.live_voters), tolerance, tuple(versions), bool(status.alarms))
+        versions = {member_status.version for member_status in status.statuses.values()}
+        return cls(
+            voters=len(status.voters),
+            healthy_voters=len(status.live_voters),
+            failure_tolerance=max(0, failure_tolerance(status)),
+            versions=tuple(sorted(versions, key=parse_version)),
+            rejects_writes=bool(status.alarms),
+        )
 
 
 @dataclass(frozen=True)

@@ -88,12 +88,12 @@ class ChangeRequest(Request):
     @property
     def command(self) -> str:
         """The command line that makes this request. Its options are named after the fields."""
-        values = {
-            name: getattr(self, name) for name in type(self).model_fields if name not in ("requested_by", "from_exec")
-        }
+        fields = type(self).model_fields
+        values = {name: getattr(self, name) for name in fields if name not in ("requested_by", "from_exec")}
         arguments = [values.pop(name, "") for name in ("cluster", "member", "old", "name")]
-        options = {name: value for name, value in values.items() if value != type(self).model_fields[name].default}
-        return format_command(self.operation, *arguments, peer_url=options.pop("peer_urls", ()), **options)
+        peer_urls = values.pop("peer_urls", ())
+        options = {name: value for name, value in values.items() if value != fields[name].default}
+        return format_command(self.operation, *arguments, peer_url=peer_urls, **options)
 
 
 class NewMemberRequest(ChangeRequest):

@@ -33,6 +33,8 @@ STAGE_OF_STEP = {
     UIStep.REMOVE: "remove",
     UIStep.ROLLBACK: "rollback",
 }
+# By the current step: the one before it, which has run although its stage has not finished yet.
+_IMPLIED_STEP = {UIStep.SYNC: UIStep.START, UIStep.PROMOTE: UIStep.SYNC}
 
 
 @dataclass(frozen=True)
@@ -50,23 +52,31 @@ class StepList:
     def steps(self) -> list[UIStep]:
         join = [UIStep.ADD, UIStep.START, UIStep.SYNC, UIStep.PROMOTE, UIStep.VERIFY_VOTER, UIStep.ROLLBACK]
         removal = [UIStep.MOVE_LEADER, UIStep.REMOVE]
-        return [UIStep.PREFLIGHT, UIStep.LOCK, *(removal + join if self.remove_first else join + removal)]
+        if self.remove_first:
+            return [UIStep.PREFLIGHT, UIStep.LOCK, *removal, *join]
+        return [UIStep.PREFLIGHT, UIStep.LOCK, *join, *removal]
 
     @property
     def numbered(self) -> list[UIStep]:
         """The steps that every such join or replacement goes through. A removal has only one, so it has no number."""
-        numbered = [] if self.operation == "remove" else [UIStep.ADD, UIStep.START, UIStep.SYNC, UIStep.PROMOTE]
+        if self.operation == "remove":
+            return []
+        join = [UIStep.ADD, UIStep.START, UIStep.SYNC, UIStep.PROMOTE]
         if self.operation == "replace" and self.old_member:
-            numbered.insert(0 if self.remove_first else len(numbered), UIStep.REMOVE)
-        return numbered
+            return [UIStep.REMOVE, *join] if self.remove_first else [*join, UIStep.REMOVE]
+        return join
 
     def title(self, step: UIStep) -> str:
         """Return the step's line, such as `[1/4] Adding etcd-4 as a learner`."""
-        title, numbered = step.value.format(new=self.member, old=self.old_member or self.member), self.numbered
+        title = step.value.format(new=self.member, old=self.old_member or self.member)
+        numbered = self.numbered
         return f"[{numbered.index(step) + 1}/{len(numbered)}] {title}" if step in numbered else title
 
     def before(self, current: UIStep | None, finished_stages: Collection[str]) -> list[UIStep]:
         """Return the steps that ran before `current`, or all that ran if it is None."""
-        steps = self.steps[: self.steps.index(current)] if current else self.steps
-        implied = {UIStep.SYNC: UIStep.START, UIStep.PROMOTE: UIStep.SYNC}.get(current) if current else None
+        steps = self.steps
+        implied = None
+        if current:
+            steps = steps[: steps.index(current)]
+            implied = _IMPLIED_STEP.get(current)
         return [step for step in steps if STAGE_OF_STEP.get(step) in finished_stages or step is implied]

@@ -43,11 +43,16 @@ def format_validation_error(error: ValidationError, suggest: Callable[[Location]
 
 
 def _format_error(location: Location, error_type: str, message: str, suggest: Callable[[Location], str]) -> str:
-    field = "".join(f"[{part}]" if isinstance(part, int) else f".{part}" for part in location if part != "[key]")
     text = _truncate(_MESSAGE_BY_ERROR_TYPE.get(error_type, message.removeprefix("Value error, ")))
-    if error_type == "extra_forbidden" and (advice := suggest(location)):
+    advice = suggest(location) if error_type == "extra_forbidden" else ""
+    if advice:
         text += f" ({advice})"
-    return f"{_truncate(escape_control_chars(field.lstrip('.')))}: {text}" if field else text
+    # Such as `.members[0].name`. Pydantic appends "[key]" to the location of an invalid key.
+    path = "".join(f"[{part}]" if isinstance(part, int) else f".{part}" for part in location if part != "[key]")
+    if not path:
+        return text
+    field = _truncate(escape_control_chars(path.lstrip(".")))
+    return f"{field}: {text}"
 
 
 def _truncate(text: str) -> str:
