@@ -57,7 +57,7 @@ class StartupDiagnosis:
 
     def _probe(self, etcd: Etcd, status: ClusterStatus) -> Reason | None:
         """Probe the member's peer URLs and return a diagnosis, or None if the clusters file does not allow them."""
-        peer_urls, leader = self._context.peer_urls, status.member(status.leader)
+        peer_urls = self._context.peer_urls
         if not self._allow().allows_peer_urls(peer_urls):
             return None
         cluster_id_or_error: str | MemberflowError
@@ -68,6 +68,7 @@ class StartupDiagnosis:
         self._needs_operator = isinstance(cluster_id_or_error, str) or has_kind(
             cluster_id_or_error, Kind.ClientCertRequired
         )
+        leader = status.member(status.leader)
         issuers = ("", "")
         if leader and self._needs_operator:
             issuer = etcd.peer_issuer(peer_urls)
@@ -99,40 +100,54 @@ class SnapshotDiagnosis:
         if raft_progress is None or raft_progress.state == RaftState.REPLICATE:
             return wait
         if now >= self._next_poll_at:
-            # Each leader has its own counter, so only an increase is meaningful.
-            self._next_poll_at, previous_count = now + SNAPSHOT_FAILURE_POLL_INTERVAL, self._failure_count
-            self._failure_count = etcd.failed_snapshot_sends(self._context.member_id)
-            self._is_port_closed = None
-            if previous_count is not None and self._failure_count > previous_count:
-                self._failure_interval, self._last_failure_at = now - self._last_failure_at, now
+            self._read_failure_count(etcd, now)
         leader = status.member(status.leader)
-        leader_name, learner_name = leader.name if leader else "the leader", self._context.name
-        fails_slowly = SNAPSHOT_FAILURE_WINDOW < self._failure_interval < float("inf")
-        if now - self._last_failure_at <= (2 * self._failure_interval if fails_slowly else SNAPSHOT_FAILURE_WINDOW):
-            # In tests, a network path that drops large packets also caused send failures, although only rarely.
-            advice = self._advise_on_closed_port(etcd) or (
-                f"check that {leader_name} can reach {self._context.peer_urls[0]}, including with large packets (MTU), "
-                f"and that {learner_name} has free disk space"
-            )
-            if fails_slowly:
-                message = (
-                    f"{learner_name} exits partway through its snapshot every {self._failure_interval:.0f}s. systemd "
-                    "kills a service that takes more than 90s to start, so set TimeoutStartSec=infinity in the etcd "
-                    f"unit. Otherwise, {advice}"
-                )
-            else:
-                times = "once" if self._failure_count == 1 else f"{self._failure_count} times"
-                message = f"the leader failed to send the snapshot {times}; {advice}"
+        leader_name = leader.name if leader else "the leader"
+        if self._has_failed_recently(now):
+            message = self._describe_failures(etcd, leader_name)
             return Wait(message, code=Code.SNAPSHOT_FAILING, phase="receiving snapshot", stuck=True)
-        db_size = status.statuses[status.leader].db_size if status.leader in status.statuses else 0
-        expected_duration = SNAPSHOT_BASE_DURATION + db_size / MIN_SNAPSHOT_BYTES_PER_SECOND
-        if wait.phase == "receiving snapshot" and waited > expected_duration:
+        if wait.phase == "receiving snapshot" and waited > _expected_snapshot_duration(status):
             advice = self._advise_on_closed_port(etcd) or (
-                f"the network path from {leader_name} to {learner_name} may be dropping large packets (MTU)"
+                f"the network path from {leader_name} to {self._context.name} may be dropping large packets (MTU)"
             )
             message = f"the snapshot is taking longer than expected; {advice}"
             return replace(wait, message=message, code=Code.SNAPSHOT_SLOW)
         return wait
+
+    def _read_failure_count(self, etcd: Etcd, now: float) -> None:
+        self._next_poll_at = now + SNAPSHOT_FAILURE_POLL_INTERVAL
+        previous_count = self._failure_count
+        self._failure_count = etcd.failed_snapshot_sends(self._context.member_id)
+        self._is_port_closed = None
+        # Each leader has its own counter, so only an increase is meaningful.
+        if previous_count is not None and self._failure_count > previous_count:
+            self._failure_interval = now - self._last_failure_at
+            self._last_failure_at = now
+
+    @property
+    def _fails_slowly(self) -> bool:
+        """Whether there have been two failures, and they were further apart than SNAPSHOT_FAILURE_WINDOW."""
+        return SNAPSHOT_FAILURE_WINDOW < self._failure_interval < float("inf")
+
+    def _has_failed_recently(self, now: float) -> bool:
+        window = 2 * self._failure_interval if self._fails_slowly else SNAPSHOT_FAILURE_WINDOW
+        return now - self._last_failure_at <= window
+
+    def _describe_failures(self, etcd: Etcd, leader_name: str) -> str:
+        learner_name = self._context.name
+        # In tests, a network path that drops large packets also caused send failures, although only rarely.
+        advice = self._advise_on_closed_port(etcd) or (
+            f"check that {leader_name} can reach {self._context.peer_urls[0]}, including with large packets (MTU), "
+            f"and that {learner_name} has free disk space"
+        )
+        if self._fails_slowly:
+            return (
+                f"{learner_name} exits partway through its snapshot every {self._failure_interval:.0f}s. systemd "
+                "kills a service that takes more than 90s to start, so set TimeoutStartSec=infinity in the etcd "
+                f"unit. Otherwise, {advice}"
+            )
+        times = "once" if self._failure_count == 1 else f"{self._failure_count} times"
+        return f"the leader failed to send the snapshot {times}; {advice}"
 
     def _advise_on_closed_port(self, etcd: Etcd) -> str:
         """Return what to do if nothing listens at the learner's peer URLs, and an empty string otherwise."""
@@ -142,6 +157,13 @@ class SnapshotDiagnosis:
         if not self._is_port_closed:
             return ""
         return f"nothing listens at {urls[0]}, so check that etcd runs there, and its --listen-peer-urls"
+
+
+def _expected_snapshot_duration(status: ClusterStatus) -> float:
+    """Return the seconds after which a snapshot of the leader's database counts as slow."""
+    leader = status.statuses.get(status.leader)
+    db_size = leader.db_size if leader else 0
+    return SNAPSHOT_BASE_DURATION + db_size / MIN_SNAPSHOT_BYTES_PER_SECOND
 
 
 def explain_unresponsive_learner(result: StatusCheckResult, wait: Wait, member_id: str) -> Wait:
