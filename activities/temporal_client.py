@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Coroutine
+from dataclasses import dataclass
 from typing import Any, TypeVar
 
 from temporalio import activity
@@ -18,6 +19,15 @@ T = TypeVar("T")
 
 # How many seconds a threaded activity waits for Temporal.
 _CALL_TIMEOUT = 3.0
+
+
+@dataclass(frozen=True)
+class ReasonNotToSend:
+    """Why a mutation must not send its request."""
+
+    message: str
+    #: Whether its change has to acquire the cluster lock again.
+    lock_lost: bool
 
 
 class TemporalClient:
@@ -57,9 +67,9 @@ class TemporalClient:
             activity.logger.warning(message)
             return default
 
-    async def reason_not_to_send(self, cluster: str, recipient_id: str) -> tuple[str | None, bool]:
+    async def reason_not_to_send(self, cluster: str, recipient_id: str) -> ReasonNotToSend | None:
         """
-        Return why a mutation must not send its request (None if it may), and whether its change has lost the lock.
+        Return why a mutation must not send its request, or None if it may.
 
         A mutation calls this immediately before sending. This is how it learns that Temporal timed it out while its
         worker was frozen, or that its change was cancelled. The check is a heartbeat, so it also records in Temporal
@@ -71,10 +81,10 @@ class TemporalClient:
             find_run(self.client, lock_id(cluster)),
         )
         if cancellation_reason:
-            return cancellation_reason, False
-        if await holds_lock(self.client, lock, info.workflow_run_id or ""):
-            return None, False
-        return "this change does not hold the cluster lock", True
+            return ReasonNotToSend(cancellation_reason, lock_lost=False)
+        if not await holds_lock(self.client, lock, info.workflow_run_id or ""):
+            return ReasonNotToSend("this change does not hold the cluster lock", lock_lost=True)
+        return None
 
     async def _heartbeat_now(self, task_token: bytes, *details: object) -> str | None:
         """
