@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
-from dataclasses import replace
+from dataclasses import dataclass, replace
 
 from temporalio import activity
 
@@ -18,8 +18,9 @@ from activities.peer_urls import normalize_peer_urls
 from activities.status_checks import find_access_refusal, with_all_evidence
 from activities.temporal_client import TemporalClient
 from memberflow.client.changes import find_affected_members, read_lock
+from memberflow.membership.config.policy import Policy
 from memberflow.membership.diagnosis.wording import hint_for_foreign_learner, leave_to_change
-from memberflow.membership.model.status import foreign_learners
+from memberflow.membership.model.status import ClusterStatus, foreign_learners
 from memberflow.membership.model.verdicts import Refuse, Warn, warnings
 from memberflow.membership.names import MAX_PEER_URLS
 from memberflow.membership.reasons.codes import Code
@@ -30,10 +31,30 @@ from memberflow.membership.rules.endpoints import check_configured_endpoints
 from memberflow.payloads.activity_io import InspectInput, ProbeInput
 from memberflow.payloads.ids import describe_change
 from memberflow.payloads.inspection import Inspection, Probe, Reachability
+from memberflow.payloads.lock import LockState
 
 _LOCK_UNKNOWN = Warn(
     "the worker could not read the cluster lock from Temporal", "check the worker's log", code=Code.LOCK_UNKNOWN
 )
+
+
+@dataclass(frozen=True)
+class _OpenChanges:
+    """The changes that were open during an inspection, as far as they are known."""
+
+    #: For each change's workflow ID, the IDs of the members that it affects.
+    member_ids: dict[str, set[str]]
+    #: Whether a change has held the cluster lock, or the lock could not be read.
+    may_be_changing: bool
+
+    @property
+    def by_member(self) -> dict[str, str]:
+        """For each affected member's ID, the description of its change."""
+        return {member_id: describe_change(change) for change, ids in self.member_ids.items() for member_id in ids}
+
+    def describe_first(self) -> str:
+        """Describe the first change. Return an empty string if there is none."""
+        return describe_change(next(iter(self.member_ids), ""))
 
 
 class Inspections:
@@ -78,7 +99,8 @@ class Inspections:
     @activity.defn(no_thread_cancel_exception=True)
     def inspect_cluster(self, inspect_input: InspectInput) -> Inspection:
         """Return the cluster's status, the state of its lock and any warnings, for `memberflow status`."""
-        cluster, temporal = inspect_input.cluster, self._temporal
+        cluster = inspect_input.cluster
+        temporal = self._temporal
         with as_application_errors(), heartbeating(), self._noting_rejected_edit(cluster):
             # The lock is read on both sides of the status check, to cover a change that ends or starts meanwhile.
             earlier_lock = temporal.call_or_default(read_lock(temporal.client, cluster), None)
@@ -90,38 +112,40 @@ class Inspections:
                 )
             status = with_all_evidence(etcd, status)
             lock = temporal.call_or_default(read_lock(temporal.client, cluster, activity.info().scheduled_time), None)
-            changes = {known.holder: set[str]() for known in (lock, earlier_lock) if known and known.holder}
-            policy, may_be_changing = self._clusters.policy(cluster), lock is None or bool(changes)
-            # A cluster of healthy voters gets no advice about its members, and is not worth a visibility query.
-            if lock and (status.alarms or len(status.live_voters) < max(len(status.members), policy.min_voters)):
-                lookup = find_affected_members(temporal.client, cluster, status.members, list(changes))
-                changes = temporal.call_or_default(lookup, changes)
-            by_member = {member_id: describe_change(change) for change, ids in changes.items() for member_id in ids}
-            # While a change holds the lock, a learner is expected.
-            unmanaged_learners = () if may_be_changing else foreign_learners(status.without(*by_member).members, policy)
-            learner_warnings = (
-                Warn(
-                    f"{learner.label} is a learner, but no join is running for it in this Temporal namespace",
-                    hint_for_foreign_learner(cluster, status, learner),
-                    code=Code.FOREIGN_LEARNER_PRESENT,
-                )
-                for learner in unmanaged_learners
-            )
-            endpoint_checks = check_configured_endpoints(status, self._clusters.endpoints(cluster), cluster)
-            # The number of voters and their endpoints are not final while any change is open.
-            interim = warnings(endpoint_checks)
-            if too_few := warnings(check_voter_count(status, policy, cluster)):
-                # Adding members comes first. After a quorum recovery, a refresh would leave only one endpoint.
-                interim = (*too_few, *(replace(warning, hint="") for warning in interim))
+            policy = self._clusters.policy(cluster)
+            changes = self._find_open_changes(cluster, status, policy, lock, earlier_lock)
+
             findings = [
-                *diagnose(status, cluster, by_member, is_changing=may_be_changing),
-                *(leave_to_change(warning, describe_change(next(iter(changes), ""))) for warning in interim),
-                *([] if lock else [_LOCK_UNKNOWN]),
+                *diagnose(status, cluster, changes.by_member, is_changing=changes.may_be_changing),
+                *_check_voters_and_endpoints(cluster, status, policy, self._clusters.endpoints(cluster), changes),
             ]
+            if lock is None:
+                findings.append(_LOCK_UNKNOWN)
             refusal = next((finding for finding in findings if isinstance(finding, Refuse)), None)
             is_pinned = bool(self._clusters.cluster_id(cluster))
+            learner_warnings = _check_unmanaged_learners(cluster, status, policy, changes)
             all_warnings = (*findings, *learner_warnings, *self._config_warnings(cluster))
             return Inspection(cluster, status, lock, all_warnings, refusal, is_pinned)
+
+    def _find_open_changes(
+        self,
+        cluster: str,
+        status: ClusterStatus,
+        policy: Policy,
+        lock: LockState | None,
+        earlier_lock: LockState | None,
+    ) -> _OpenChanges:
+        """Look up the open changes, given the lock after and before the status check (None if it was unreadable)."""
+        holders = {known.holder: set[str]() for known in (lock, earlier_lock) if known and known.holder}
+        if lock is None:
+            return _OpenChanges(holders, may_be_changing=True)
+        member_ids = holders
+        # A cluster of healthy voters gets no advice about its members, and is not worth a visibility query.
+        lacks_live_voters = len(status.live_voters) < max(len(status.members), policy.min_voters)
+        if status.alarms or lacks_live_voters:
+            lookup = find_affected_members(self._temporal.client, cluster, status.members, list(holders))
+            member_ids = self._temporal.call_or_default(lookup, holders)
+        return _OpenChanges(member_ids, may_be_changing=bool(holders))
 
     @contextmanager
     def _noting_rejected_edit(self, cluster: str) -> Iterator[None]:
@@ -138,7 +162,8 @@ class Inspections:
     @activity.defn(no_thread_cancel_exception=True)
     def probe_cluster(self, probe_input: ProbeInput) -> Probe:
         """Return the cluster's status and policy. An unreachable cluster is a result here, not an error."""
-        cluster, temporal = probe_input.cluster, self._temporal
+        cluster = probe_input.cluster
+        temporal = self._temporal
         with as_application_errors(), heartbeating():
             policy = self._clusters.policy(cluster)
             try:
@@ -163,3 +188,30 @@ class Inspections:
         """Return a refusal if this worker's credentials do not permit membership changes, or None if they do."""
         with as_application_errors(), heartbeating():
             return find_access_refusal(self._clusters.connect(inspect_input.cluster))
+
+
+def _check_voters_and_endpoints(
+    cluster: str, status: ClusterStatus, policy: Policy, endpoints: tuple[str, ...], changes: _OpenChanges
+) -> list[Warn]:
+    """Warn about too few voters and outdated endpoints. Neither is final while a change is open."""
+    about_endpoints = warnings(check_configured_endpoints(status, endpoints, cluster))
+    about_voters = warnings(check_voter_count(status, policy, cluster))
+    if about_voters:
+        # Adding members comes first. After a quorum recovery, a refresh would leave only one endpoint.
+        about_endpoints = tuple(replace(warning, hint="") for warning in about_endpoints)
+    return [leave_to_change(warning, changes.describe_first()) for warning in (*about_voters, *about_endpoints)]
+
+
+def _check_unmanaged_learners(cluster: str, status: ClusterStatus, policy: Policy, changes: _OpenChanges) -> list[Warn]:
+    """Warn about the learners that no change deals with. While a change holds the lock, a learner is expected."""
+    if changes.may_be_changing:
+        return []
+    unaffected_members = status.without(*changes.by_member).members
+    return [
+        Warn(
+            f"{learner.label} is a learner, but no join is running for it in this Temporal namespace",
+            hint_for_foreign_learner(cluster, status, learner),
+            code=Code.FOREIGN_LEARNER_PRESENT,
+        )
+        for learner in foreign_learners(unaffected_members, policy)
+    ]
