@@ -223,6 +223,10 @@ class MutationResult:
         return self.status_check is not None and isinstance(self.status_check.verdict, Done)
 
 
+#: The reason code of a mutation that has not sent its request, but may be tried again.
+NOT_SENT = "NotSent"
+
+
 def not_sent(reason: str, *, lock_lost: bool = False) -> MutationResult:
     """Return the result of a mutation whose request was never sent."""
-    return MutationResult(sent=False, applied="no", reason=Reason(reason, code="NotSent"), lock_lost=lock_lost)
+    return MutationResult(sent=False, applied="no", reason=Reason(reason, code=NOT_SENT), lock_lost=lock_lost)
