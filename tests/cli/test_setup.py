@@ -9,7 +9,7 @@ import tomllib
 import pytest
 from machine import Machine
 
-from memberflow.cli.setup import ClusterEntry
+from memberflow.cli.cluster_entry import ClusterEntry
 from memberflow.client.errors import CommandError
 from memberflow.local.etcd_detection import DetectedEtcd
 from memberflow.local.processes import free_port
