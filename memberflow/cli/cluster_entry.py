@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from os.path import realpath
 from pathlib import Path
@@ -25,11 +25,14 @@ class ClusterEntry:
     """One cluster's table in the clusters file."""
 
     def __init__(self, file: Path, cluster: str, before: str | None, detected: DetectedEtcd | None) -> None:
-        self.file, self.cluster = file, cluster
+        self.file = file
+        self.cluster = cluster
         #: The detected settings from which the table is written. None if the table already existed.
         self.detected = detected
-        #: The file's contents before this command, and after its last write. None if the file does not exist.
-        self._original = self._written = before
+        #: The file's contents before this command. None if it did not exist.
+        self._original = before
+        #: The file's contents after this command's last write, or the original contents until then.
+        self._written = before
         #: Where `write` stores the password, if the detected settings have one.
         self.password_file = file.with_name(f"{cluster}.password")
         #: Where an existing file of that name is kept until the new password has been verified.
@@ -48,7 +51,8 @@ class ClusterEntry:
     @property
     def original_endpoints(self) -> list[str]:
         """The endpoints that the file listed for the cluster before this command."""
-        return endpoints if isinstance(endpoints := self.original("endpoints"), list) else []
+        endpoints = self.original("endpoints")
+        return endpoints if isinstance(endpoints, list) else []
 
     def write(self, detected: DetectedEtcd) -> None:
         """
@@ -56,7 +60,8 @@ class ClusterEntry:
 
         Raises CommandError with USAGE if a file cannot be written, or was modified by another process.
         """
-        text = f"{self._original.rstrip()}\n\n" if self._original and self._original.strip() else ""
+        other_tables = (self._original or "").rstrip()
+        prefix = f"{other_tables}\n\n" if other_tables else ""
         if detected.password and self._is_password_file_in_use():
             message = f"{self.password_file} is already used by another cluster in {self.file}"
             raise CommandError(USAGE, message, "choose another cluster name, or rename that file and update its entry")
@@ -66,13 +71,13 @@ class ClusterEntry:
                 self.file.parent.chmod(0o755)  # a worker may run as another user
             if detected.password and not self._has_stored_password:
                 self._store_password(detected.password)
-            self._replace(f"{text}{detected.to_toml(self.cluster, self.password_file)}")
+            self._replace(f"{prefix}{detected.to_toml(self.cluster, self.password_file)}")
         except OSError as error:
             raise CommandError(
                 USAGE, f"cannot write {self.file}: {error.strerror}", "run the command as the file's owner"
             ) from None
         finally:
-            if self._written == self._original:
+            if self._written == self._original:  # the table was not written
                 self._restore_password()
 
     def _is_password_file_in_use(self) -> bool:
@@ -106,16 +111,11 @@ class ClusterEntry:
 
     def set_endpoints(self, endpoints: tuple[str, ...]) -> None:
         """Rewrite the table's `endpoints`, and nothing else. Raises CommandError with USAGE."""
-        text, value = self._written or "", json.dumps(endpoints)
-        edits = (text[: match.start(1)] + value + text[match.end(1) :] for match in _ENDPOINTS_ARRAY.finditer(text))
-        self._set("endpoints", list(endpoints), edits)
+        self._set("endpoints", list(endpoints), _endpoints_edits(self._written or "", endpoints))
 
     def add_cluster_id(self, cluster_id: str) -> None:
         """Insert `cluster_id` into the table, which must have none. Raises CommandError with USAGE."""
-        text, setting = self._written or "", f'cluster_id = "{cluster_id}"'
-        matches = ((match, end) for match in _REQUIRED_KEY.finditer(text) for end in ("\n", ","))
-        edits = (text[: m.end(1)] + setting + end + text[m.start() :] for m, end in matches)
-        self._set("cluster_id", cluster_id, edits)
+        self._set("cluster_id", cluster_id, _cluster_id_edits(self._written or "", cluster_id))
 
     def _set(self, key: str, value: object, edits: Iterable[str]) -> None:
         """Write the one of `edits` that sets the key. The others have matched in a comment or in another table."""
@@ -151,6 +151,22 @@ class ClusterEntry:
             raise CommandError(USAGE, message, f"check its entry for {self.cluster}, then run the command again")
         write_atomically(self.file, text.encode(), 0o644)
         self._written = text
+
+
+def _endpoints_edits(text: str, endpoints: tuple[str, ...]) -> Iterator[str]:
+    """Yield a copy of `text` for each array that may be the table's `endpoints`, with that array replaced."""
+    for match in _ENDPOINTS_ARRAY.finditer(text):
+        array_start, array_end = match.span(1)
+        yield text[:array_start] + json.dumps(endpoints) + text[array_end:]
+
+
+def _cluster_id_edits(text: str, cluster_id: str) -> Iterator[str]:
+    """Yield copies of `text` in which `cluster_id` is inserted before a key that may belong to the table."""
+    for match in _REQUIRED_KEY.finditer(text):
+        key_prefix = match[1]
+        setting = f'{key_prefix}cluster_id = "{cluster_id}"'
+        for separator in ("\n", ","):  # an inline table separates its keys with commas
+            yield text[: match.start()] + setting + separator + text[match.start() :]
 
 
 def read_if_exists(file: Path) -> str | None:
