@@ -39,8 +39,6 @@ class ClusterEntry:
         self.old_password_file = file.with_name(f"{cluster}.password.old")
         self._has_moved_old_password = False
         self._has_stored_password = False
-        #: Whether the table leads to another cluster than the one that past changes of this name were made to.
-        self.contradicts_past_changes = False
 
     def original(self, key: str) -> Any:
         """Return the value that the table had for a key before this command, or None."""
