@@ -53,14 +53,23 @@ class MemberEnvWriter:
 
         Return instructions for starting the member the first time that the change waits for it, and None otherwise.
         """
-        change = self._source = await member_env_source(client, status.current_change or status)
-        cluster, _, name = parse_change_id(change.run.workflow_id)
-        if name in self.files and (change.end or (change.has_added and change.view is not self._queried_view)):
+        change = await member_env_source(client, status.current_change or status)
+        self._source = change
+        name = parse_change_id(change.run.workflow_id).member
+        may_have_new_env = change.end or (change.has_added and change.view is not self._queried_view)
+        if name in self.files and may_have_new_env:
             self._queried_view = change.view
             await self._refresh_file(client, change)
+        return self._announce(change)
+
+    def _announce(self, change: ChangeStatus) -> str | None:
+        """Return the instructions for starting the new member, if they are due and have not been returned before."""
+        cluster, _, name = parse_change_id(change.run.workflow_id)
+        if name in self._announced:
+            return None
         # With --until added, the command may return before the first heartbeat shows that the member has not started.
-        is_last_poll = name == self.until_added and change.step is UIStep.START and self.is_added(status, name)
-        if not (is_last_poll or _is_waiting_for_start(change)) or name in self._announced:
+        is_last_poll = name == self.until_added and change.step is UIStep.START and self.is_added(name)
+        if not (is_last_poll or _is_waiting_for_start(change)):
             return None
         self._announced.add(name)
         flags = "".join(f" It also needs `{flag}`." for flag in _required_flags(change))
@@ -84,15 +93,17 @@ class MemberEnvWriter:
             self.written[name] = member_env
             _write_env_file(self.files[name], member_env, cluster)
 
-    def is_added(self, status: ChangeStatus, name: str) -> bool:
-        """Return whether the named member can be started: it has been added, and its env file, if any, is written."""
-        change = self._source or status
-        is_joining = parse_change_id(change.run.workflow_id).member == name
-        return is_joining and change.has_added and (name in self.written or name not in self.files)
+    def is_added(self, name: str) -> bool:
+        """Return whether, as of the last update, the member has been added and its env file, if any, is written."""
+        change = self._source
+        if change is None or parse_change_id(change.run.workflow_id).member != name:
+            return False
+        return change.has_added and (name in self.written or name not in self.files)
 
-    def added_outcome(self, status: ChangeStatus, name: str) -> Outcome:
-        """Return the `added` outcome, for a caller that waits only until the member can be started."""
-        change = self._source or status
+    def added_outcome(self, name: str) -> Outcome:
+        """Return the `added` outcome, for a caller that waits only until `is_added` is true."""
+        change = self._source
+        assert change
         cluster = parse_change_id(change.run.workflow_id).cluster
         variables = describe_variables(cluster, name, self.files.get(name))
         deadline = f" by {change.start_deadline.format_time()}" if change.start_deadline else ""

@@ -116,14 +116,14 @@ async def start_and_follow(
         return print_outcome(outcome, DONE)
 
     def is_added(status: ChangeStatus) -> bool:
-        return until_added is not None and not status.end and env_writer.is_added(status, until_added)
+        return until_added is not None and not status.end and env_writer.is_added(until_added)
 
     display = ProgressDisplay(from_start=not attached, env_files=env_writer.files)
     status = await follow_on_terminal(
         client, handle, display, timeout=timeout, on_status=env_writer.update, stop_when=is_added
     )
     if status and until_added and is_added(status):
-        return print_outcome(env_writer.added_outcome(status, until_added), DONE, omit=display.printed_warnings)
+        return print_outcome(env_writer.added_outcome(until_added), DONE, omit=display.printed_warnings)
     if status and status.end and status.end.verified is False:
         end = status.end
         if (file := env_writer.files.get(end.member)) and end.outcome in SUCCESSES and not file.exists():
