@@ -106,14 +106,10 @@ async def start_and_follow(
     invocation.start_state = StartState.IN_DOUBT
     async with spinner("Submitting the request"):
         handle, attached = await start(client, settings, request, cli_options)
-    env_writer.is_attached, env_writer.until_added = attached, until_added
+    env_writer.is_attached = attached
+    env_writer.until_added = until_added
     if no_wait:
-        started = await read_change_status(client, handle)
-        print_workflow_link(started.run)
-        outcome = _pending_outcome(started)
-        if isinstance(request, ReplaceRequest) and not outcome.old_member:  # no worker has reported it yet
-            outcome = outcome.model_copy(update={"old_member": request.old})
-        return print_outcome(outcome, DONE)
+        return await _print_started(client, handle, request)
 
     def is_added(status: ChangeStatus) -> bool:
         return until_added is not None and not status.end and env_writer.is_added(until_added)
@@ -122,20 +118,39 @@ async def start_and_follow(
     status = await follow_on_terminal(
         client, handle, display, timeout=timeout, on_status=env_writer.update, stop_when=is_added
     )
-    if status and until_added and is_added(status):
+    if status is None:
+        return print_result(None)
+    if until_added and is_added(status):
         return print_outcome(env_writer.added_outcome(until_added), DONE, omit=display.printed_warnings)
-    if status and status.end and status.end.verified is False:
-        end = status.end
-        if (file := env_writer.files.get(end.member)) and end.outcome in SUCCESSES and not file.exists():
-            await check_existing_voter(client, settings, end.cluster, end.member, end.member_id or "")
-        env_writer.warn_unwritten()
-    if status and status.end and status.end.failure in TIMEOUTS and isinstance(request, ApplyRequest):
-        end = status.end.model_copy(update={"hint": f"{status.end.hint}: `{rerun_command}`"})
-        status = replace(status, end=end)
-    elif status:
-        status = replace(status, cli_options=cli_options or status.cli_options)
-    has_unwritten_files = env_writer.files.keys() - env_writer.written.keys()
+    end = status.end
+    if end and end.verified is False:
+        await _check_unverified_voter(client, settings, end, env_writer)
+    if end and end.failure in TIMEOUTS and isinstance(request, ApplyRequest):
+        status = replace(status, end=end.model_copy(update={"hint": f"{end.hint}: `{rerun_command}`"}))
+    elif cli_options:
+        status = replace(status, cli_options=cli_options)
+    has_unwritten_files = any(name not in env_writer.written for name in env_writer.files)
     return print_result(status, rerun_command if has_unwritten_files else None, omit=display.printed_warnings)
+
+
+async def _print_started(client: Client, handle: Handle, request: ChangeRequest | ApplyRequest) -> int:
+    """Print the result of --no-wait, and return the exit code."""
+    status = await read_change_status(client, handle)
+    print_workflow_link(status.run)
+    outcome = _pending_outcome(status)
+    if isinstance(request, ReplaceRequest) and not outcome.old_member:  # no worker has reported it yet
+        outcome = outcome.model_copy(update={"old_member": request.old})
+    return print_outcome(outcome, DONE)
+
+
+async def _check_unverified_voter(
+    client: Client, settings: Settings, outcome: Outcome, env_writer: MemberEnvWriter
+) -> None:
+    """Warn that a voter got no env file. Raises CommandError if the file is missing and the voter is down."""
+    file = env_writer.files.get(outcome.member)
+    if file and outcome.outcome in SUCCESSES and not file.exists():
+        await check_existing_voter(client, settings, outcome.cluster, outcome.member, outcome.member_id or "")
+    env_writer.warn_unwritten()
 
 
 async def follow_on_terminal(
@@ -165,7 +180,8 @@ async def follow_on_terminal(
                 if last and last.current_change:
                     await _show_if_finished(client, progress, last.current_change, status.current_change)
                 last = status
-                progress.show(status, await on_status(client, status) if on_status else None)
+                add_detail = await on_status(client, status) if on_status else None
+                progress.show(status, add_detail)
                 if stop_when(status):
                     break
     return last
@@ -198,9 +214,10 @@ def print_result(
         raise CommandError(UNAVAILABLE, message, "the change continues; run the same command again to attach to it")
     if status.end:
         return print_outcome(_with_cli_options(status.end, status.cli_options), exit_code(status.end), omit=omit)
-    change, progress = status.current_change or status, describe_progress(status)
-    if describe_progress(change).detail in omit:
-        progress = replace(describe_progress(change), detail=None)
+    change = status.current_change or status
+    change_progress = describe_progress(change)
+    is_wait_printed = change_progress.detail in omit
+    progress = replace(change_progress, detail=None) if is_wait_printed else describe_progress(status)
     outcome = _pending_outcome(status, attach_command)
     fields = outcome_to_json(outcome)
     if advice := change.wait_hint():  # the text omits it, because the progress display has printed it
@@ -212,18 +229,21 @@ def print_result(
 
 def _with_cli_options(outcome: Outcome, options: CliOptions) -> Outcome:
     """Complete the command at the end of a timeout's hint with the options that its worker does not know about."""
-    if outcome.failure not in TIMEOUTS or not (outcome.hint or "").endswith("`"):
+    hint = outcome.hint or ""
+    if outcome.failure not in TIMEOUTS or not hint.endswith("`"):
         return outcome
     words = format_command(until=options.until, env_file=options.env_file).removeprefix("memberflow")
-    return outcome.model_copy(update={"hint": f"{(outcome.hint or '')[:-1]}{words}`"})
+    return outcome.model_copy(update={"hint": f"{hint.removesuffix('`')}{words}`"})
 
 
 def _pending_outcome(status: ChangeStatus, attach_command: str | None = None) -> Outcome:
     """Return the outcome of a running change, with a hint on how to follow it."""
     outcome = outcome_so_far(status)
+    if outcome.hint:
+        return outcome
     cluster, _, member = parse_change_id(outcome.workflow_id)
     command = attach_command or f"memberflow watch {cluster} {member}".rstrip()
-    return outcome if outcome.hint else outcome.model_copy(update={"hint": f"follow its progress: `{command}`"})
+    return outcome.model_copy(update={"hint": f"follow its progress: `{command}`"})
 
 
 def print_outcome(outcome: Outcome, code: int, headline: str | None = None, *, omit: Collection[str] = ()) -> int:
@@ -241,7 +261,7 @@ def print_outcome(outcome: Outcome, code: int, headline: str | None = None, *, o
 def _print_outcome_text(outcome: Outcome, code: int, headline: str | None, omit: Collection[str]) -> None:
     write = print_stdout if code == DONE else print_stderr
     is_wait = code == STILL_RUNNING or outcome.failure in TIMEOUTS
-    write(headline or format_outcome(outcome), 0, MAX_WAIT_WIDTH if is_wait else 0)
+    write(headline or format_outcome(outcome), max_width=MAX_WAIT_WIDTH if is_wait else 0)
     if outcome.changes and outcome.outcome != "applied":
         write("Completed changes:")
     for change in outcome.changes:
@@ -279,15 +299,8 @@ def format_outcome(outcome: Outcome) -> str:
 
 def describe_outcome(outcome: Outcome) -> str:
     """Describe an outcome: the result, followed by the reason for a failure or by the size of the cluster."""
-    kind, operation = outcome.outcome, parse_change_id(outcome.workflow_id).operation
-    change = describe_change(outcome.workflow_id)
-    old = outcome.old_member or (outcome.member if operation == "remove" else "a member")
-    if operation == "replace":
-        change = f"the replacement of {old} with {outcome.member}"
-    elif operation == "remove":
-        change = f"the removal of {old}"
-    names = {"cluster": outcome.cluster, "member": outcome.member, "old": old, "change": change}
-    match kind:
+    change = _name_change(outcome)
+    match outcome.outcome:
         case "refused":
             return f"{outcome.failure_reason}. No changes were made."
         case "rolled-back":
@@ -300,20 +313,50 @@ def describe_outcome(outcome: Outcome) -> str:
         case "cancelled":
             verb = "Rolled back" if "rollback" in outcome.seconds else "Stopped"
             return f"{verb} {change}: {outcome.reason or 'cancelled'}."
-    is_voter = outcome.member in outcome.voters or outcome.member_id in outcome.voters
-    changes = pluralize(len(outcome.changes), "change")
-    text = _RESULTS[kind].format(**names, role="voter" if is_voter else "learner", changes=changes)
-    if kind == "replaced" and not outcome.attempts:
-        text = f"No changes: {old} was already replaced with {outcome.member} in {outcome.cluster}"
-    if operation == "replace" and kind in ("promoted", "already-voter"):
-        text = f"Nothing to remove: {old} is not a member. {text}"
-    if kind == "added" and "remove" in outcome.seconds:  # a replacement that removes the old member first
-        text = f"Removed {old}. {text}"
-    total = outcome.seconds.get("total")
-    text += "." if total is None else f" ({format_seconds(total)})."
-    if kind in ("started", "added") or not outcome.voters:
-        return text
+    text = _describe_success(outcome)
+    if (total := outcome.seconds.get("total")) is not None:
+        text += f" ({format_seconds(total)})"
+    if outcome.outcome in ("started", "added") or not outcome.voters:
+        return f"{text}."
     size = pluralize(len(outcome.voters), "voter")
     if outcome.failure_tolerance is not None:
         size += f", failure tolerance {max(0, outcome.failure_tolerance)}"
-    return f"{text} {size}."
+    return f"{text}. {size}."
+
+
+def _describe_success(outcome: Outcome) -> str:
+    """Return what a successful or running change has done, without a final period."""
+    kind = outcome.outcome
+    old = _name_old_member(outcome)
+    if kind == "replaced" and not outcome.attempts:
+        return f"No changes: {old} was already replaced with {outcome.member} in {outcome.cluster}"
+    is_voter = outcome.member in outcome.voters or outcome.member_id in outcome.voters
+    text = _RESULTS[kind].format(
+        cluster=outcome.cluster,
+        member=outcome.member,
+        old=old,
+        change=_name_change(outcome),
+        role="voter" if is_voter else "learner",
+        changes=pluralize(len(outcome.changes), "change"),
+    )
+    if kind in ("promoted", "already-voter") and parse_change_id(outcome.workflow_id).operation == "replace":
+        return f"Nothing to remove: {old} is not a member. {text}"
+    if kind == "added" and "remove" in outcome.seconds:  # a replacement that removes the old member first
+        return f"Removed {old}. {text}"
+    return text
+
+
+def _name_change(outcome: Outcome) -> str:
+    """Name the change in a sentence. Unlike its workflow ID, the outcome knows the old member's name."""
+    match parse_change_id(outcome.workflow_id).operation:
+        case "replace":
+            return f"the replacement of {_name_old_member(outcome)} with {outcome.member}"
+        case "remove":
+            return f"the removal of {_name_old_member(outcome)}"
+    return describe_change(outcome.workflow_id)
+
+
+def _name_old_member(outcome: Outcome) -> str:
+    if outcome.old_member:
+        return outcome.old_member
+    return outcome.member if parse_change_id(outcome.workflow_id).operation == "remove" else "a member"
