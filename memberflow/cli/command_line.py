@@ -12,7 +12,7 @@ from typer.exceptions import TyperException
 
 from memberflow.membership.reasons.commands import format_command
 
-_SUGGESTED_CHANGE = re.compile(r"`memberflow (join|replace|remove) ([^`]+)`")
+_SUGGESTED_CHANGE = re.compile(r"`memberflow (?P<command>join|replace|remove) (?P<args>[^`]+)`")
 _URL_CREDENTIALS = re.compile(r"(?<=//)[^/]*@")
 
 
@@ -30,13 +30,16 @@ class CommandLine:
     def parse(cls, ctx: Any, command: Any, args: list[str]) -> CommandLine:
         """Parse the arguments of a Typer command, without converting their values. Raises TyperException."""
         values, _, params = command.make_parser(ctx).parse_args(list(args))
-        arguments, options = {}, {}
+        arguments = {}
+        options = {}
         for param in params:
             value = values[param.name]
             if param.param_type_name == "argument":
                 arguments[param.name] = value if isinstance(value, str) else ""
-            elif (option := max(param.opts, key=len).lstrip("-")) != "password":
-                options[option] = _without_password(option, value)
+                continue
+            long_name = max(param.opts, key=len).lstrip("-")
+            if long_name != "password":
+                options[long_name] = _without_password(long_name, value)
         return cls(command.name, arguments, options)
 
     def __str__(self) -> str:
@@ -62,7 +65,8 @@ _current = _Current()
 
 def remember_command_line(ctx: Any, args: list[str]) -> None:
     """Record the command that this process runs. Raises TyperException if `args` cannot be parsed."""
-    _current.ctx, _current.line = ctx, CommandLine.parse(ctx, ctx.command, args)
+    _current.line = CommandLine.parse(ctx, ctx.command, args)
+    _current.ctx = ctx
 
 
 def command_line_text(**arguments: str) -> str:
@@ -88,20 +92,34 @@ def keep_options(hint: str) -> str:
 
 
 def _with_options(match: re.Match[str]) -> str:
-    ctx, given = _current.ctx, _current.line
+    """Return a suggested command with the user's options, or unchanged if it does not take the place of theirs."""
+    ctx = _current.ctx
+    given = _current.line
     if given.command not in ("join", "replace", "remove"):
         return match[0]
-    command = ctx.find_root().command.get_command(ctx, match[1])
+    command = ctx.find_root().command.get_command(ctx, match["command"])
     try:
-        suggested = CommandLine.parse(ctx, command, shlex.split(match[2]))
+        suggested = CommandLine.parse(ctx, command, shlex.split(match["args"]))
     except (ValueError, TyperException):
         return match[0]
-    if any(suggested.arguments.get(key) != given.arguments.get(key) for key in ("cluster", "name")):
+    if not _has_same_subject(suggested, given):
         return match[0]
     accepted = {flag.lstrip("-") for param in command.params for flag in param.opts}
-    if suggested.command == "remove" or suggested.arguments.get("old") != given.arguments.get("old"):
-        accepted.discard("force")  # it may remove another member, for which the user has waived nothing
-    kept = {name: value for name, value in given.options.items() if name in accepted - suggested.options.keys()}
-    if suggested.options.get("peer-url") == ["URL"] and "peer-url" in given.options:
-        kept["peer-url"] = given.options["peer-url"]
+    kept = _options_to_keep(suggested, given, accepted)
     return f"`{replace(suggested, options=suggested.options | kept)}`"
+
+
+def _has_same_subject(suggested: CommandLine, given: CommandLine) -> bool:
+    """Return whether both commands add the same member to the same cluster, or both are removals from it."""
+    return all(suggested.arguments.get(key) == given.arguments.get(key) for key in ("cluster", "name"))
+
+
+def _options_to_keep(suggested: CommandLine, given: CommandLine, accepted: set[str]) -> dict[str, Any]:
+    """Return the user's options that carry over to the suggested command, which has the `accepted` options."""
+    kept = {name: value for name, value in given.options.items() if name in accepted and name not in suggested.options}
+    if suggested.command == "remove" or suggested.arguments.get("old") != given.arguments.get("old"):
+        kept.pop("force", None)  # it may remove another member, for which the user has waived nothing
+    has_placeholder_url = suggested.options.get("peer-url") == ["URL"]
+    if has_placeholder_url and "peer-url" in given.options:
+        kept["peer-url"] = given.options["peer-url"]
+    return kept
