@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import sys
 from dataclasses import asdict
+from enum import IntEnum, auto
 
 from temporalio.client import Client
 from temporalio.service import RPCError
@@ -27,18 +28,31 @@ from memberflow.payloads.inspection import ClusterList, Reachability
 _COLUMNS = ("CLUSTER", "HEALTHY VOTERS", "FAILURE TOLERANCE", "VERSION", "OPEN CHANGE")
 
 
+class _Severity(IntEnum):
+    """The order of the rows, worst first."""
+
+    #: The cluster does not serve, has diverged, or is the wrong one.
+    CRITICAL = auto()
+    UNCHECKED = auto()
+    DEGRADED = auto()
+    WARNING = auto()
+    HEALTHY = auto()
+
+
 async def print_cluster_list(client: Client, listing: ClusterList) -> None:
     """Print one row per cluster, worst first, and then the most serious finding of each."""
-    entries, changes = sorted(listing.clusters, key=_severity), await _open_changes(client, listing)
+    entries = sorted(listing.clusters, key=_sort_key)
+    changes = await _open_changes(client, listing)
     clusters = [_to_json(entry, changes[entry.cluster]) for entry in entries]
-    if print_structured({"clusters": clusters}, names=[e.cluster for e in listing.clusters]):
+    if print_structured({"clusters": clusters}, names=[entry.cluster for entry in listing.clusters]):
         return
     rows = [[entry.cluster, *_health_cells(entry), _describe_changes(changes[entry.cluster])] for entry in entries]
     print(*format_table(_COLUMNS, rows, terminal_width(sys.stdout)), sep="\n")
     if affected := [entry for entry in entries if entry.problem or entry.warnings]:
         print()
         for entry in affected:
-            print_stdout(f"Warning: {entry.cluster}: {(entry.problem or entry.warnings[0]).message}.", 2)
+            finding = entry.problem or entry.warnings[0]
+            print_stdout(f"Warning: {entry.cluster}: {finding.message}.", 2)
         print_hint(f"show a cluster's details: `memberflow status {affected[0].cluster}`", to_stdout=True)
 
 
@@ -53,18 +67,22 @@ def _to_json(entry: Reachability, changes: list[str]) -> dict[str, object]:
     }
 
 
-def _severity(entry: Reachability) -> tuple[object, ...]:
-    """Sort first the clusters that do not serve or are the wrong one, then the unchecked, then the degraded ones."""
-    if not (health := entry.health):
-        return (0 if _known_outage(entry) else 1, -1, entry.cluster)
-    is_critical = (
-        not entry.leader or health.rejects_writes or any(w.code == Code.VOTERS_DIVERGED for w in entry.warnings)
-    )
-    is_degraded = health.healthy_voters < health.voters or any(
-        w.code in (Code.PEERS_DISCONNECTED, Code.BELOW_MIN_VOTERS) for w in entry.warnings
-    )
-    rank = 0 if is_critical else 2 if is_degraded else 3 if entry.problem or entry.warnings else 4
-    return (rank, health.failure_tolerance, entry.cluster)
+def _sort_key(entry: Reachability) -> tuple[_Severity, int, str]:
+    """Sort by severity, then by failure tolerance with an unknown one first, and then by name."""
+    tolerance = entry.health.failure_tolerance if entry.health else -1
+    return (_severity(entry), tolerance, entry.cluster)
+
+
+def _severity(entry: Reachability) -> _Severity:
+    health = entry.health
+    if not health:
+        return _Severity.CRITICAL if _known_outage(entry) else _Severity.UNCHECKED
+    codes = {warning.code for warning in entry.warnings}
+    if not entry.leader or health.rejects_writes or Code.VOTERS_DIVERGED in codes:
+        return _Severity.CRITICAL
+    if health.healthy_voters < health.voters or Code.PEERS_DISCONNECTED in codes or Code.BELOW_MIN_VOTERS in codes:
+        return _Severity.DEGRADED
+    return _Severity.WARNING if entry.problem or entry.warnings else _Severity.HEALTHY
 
 
 def _known_outage(entry: Reachability) -> str:
@@ -74,7 +92,8 @@ def _known_outage(entry: Reachability) -> str:
 
 
 def _health_cells(entry: Reachability) -> tuple[str, str, str]:
-    if not (health := entry.health):
+    health = entry.health
+    if not health:
         return (_known_outage(entry) or "unknown", "-", "-")
     versions = ", ".join(health.versions) or "-"
     if not entry.leader:
@@ -103,5 +122,7 @@ async def _open_changes(client: Client, listing: ClusterList) -> dict[str, list[
 def _describe_changes(workflow_ids: list[str]) -> str:
     if not workflow_ids:
         return "-"
-    first = " ".join(parse_change_id(workflow_ids[0])[1:]).strip()
-    return f"{first} (+{len(workflow_ids) - 1})" if workflow_ids[1:] else first
+    first, *others = workflow_ids
+    _, operation, member = parse_change_id(first)
+    text = f"{operation} {member}".rstrip()  # an apply has no member
+    return f"{text} (+{len(others)})" if others else text
