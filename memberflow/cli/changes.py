@@ -66,29 +66,28 @@ async def _changes(cluster: str, change_filter: ChangeFilter) -> int:
 
 def _print_table(matches: list[PastChange]) -> None:
     """Print one row per change, with the reason for a failure indented below it."""
-    from memberflow.cli.terminal import format_seconds, format_table, output_mode, print_stdout
+    from memberflow.cli.terminal import format_table, output_mode, print_stdout
 
     columns = ["STARTED", "CHANGE", "OUTCOME", "DURATION", "REQUESTED BY"]
-    if output_mode.format == "wide":
+    is_wide = output_mode.format == "wide"
+    if is_wide:
         columns += ["WORKFLOW ID", "RUN ID"]
-    rows = [
-        [
-            change.started_at[5:16].replace("T", " "),
-            _describe_request(change),
-            change.outcome,
-            "-" if change.seconds is None else format_seconds(change.seconds),
-            change.requested_by or "-",
-            change.workflow_id,
-            change.run_id,
-        ][: len(columns)]
-        for change in matches
-    ]
+    rows = [_change_row(change, is_wide=is_wide) for change in matches]
     header, *lines = format_table(columns, rows)
     print(header)
     for change, line in zip(matches, lines, strict=True):
         print(line)
         if change.reason:
             print_stdout(f"{'':13}{change.reason}", 13)
+
+
+def _change_row(change: PastChange, *, is_wide: bool) -> list[str]:
+    from memberflow.cli.terminal import format_seconds
+
+    started = change.started_at[5:16].replace("T", " ")  # the MM-DD HH:MM of an ISO 8601 timestamp
+    duration = "-" if change.seconds is None else format_seconds(change.seconds)
+    row = [started, _describe_request(change), change.outcome, duration, change.requested_by or "-"]
+    return [*row, change.workflow_id, change.run_id] if is_wide else row
 
 
 def _describe_request(change: PastChange) -> str:

@@ -32,7 +32,9 @@ async def wait_at_gate(check: Callable[[Client, Settings], Awaitable[CommandErro
     `check` returns an error that may pass, and raises one for which waiting cannot help. An outage always may pass: the
     previous host's restart may have caused an election, or taken a worker or Temporal down with it.
     """
-    deadline, connection, reported = time.monotonic() + timeout, None, ""
+    deadline = time.monotonic() + timeout
+    connection: tuple[Client, Settings] | None = None
+    last_message = ""
     while True:
         try:
             connection = connection or await connect_with_worker()
@@ -41,7 +43,8 @@ async def wait_at_gate(check: Callable[[Client, Settings], Awaitable[CommandErro
             error = to_command_error(cause)
             if error.reason_code == Failure.WRONG_CLUSTER:
                 error.exit_code = REFUSED
-            if error.exit_code != UNAVAILABLE and error.reason_code not in CLUSTER_UNAVAILABLE:
+            is_outage = error.exit_code == UNAVAILABLE or error.reason_code in CLUSTER_UNAVAILABLE
+            if not is_outage:
                 raise error from None
         if error is None:
             return
@@ -50,8 +53,8 @@ async def wait_at_gate(check: Callable[[Client, Settings], Awaitable[CommandErro
         remaining = deadline - time.monotonic()
         if remaining <= 0:
             raise error
-        if error.message != reported:
-            reported = error.message
+        if error.message != last_message:
+            last_message = error.message
             print_stderr(f"Waiting: {error.message}", 2, MAX_WAIT_WIDTH)
             print_hint(error.hint, indent=2)
         await asyncio.sleep(min(_POLL_INTERVAL, remaining))

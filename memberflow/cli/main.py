@@ -20,7 +20,9 @@ for command in COMMANDS:
 
 def run_command() -> None:
     """Run the command, and exit with its exit code, bypassing interpreter shutdown (see `exit_immediately`)."""
-    sys.stdout, sys.stderr = sys.stdout or StringIO(), sys.stderr or StringIO()  # None if the caller closed them
+    # A stream is None if the caller closed it.
+    sys.stdout = sys.stdout or StringIO()
+    sys.stderr = sys.stderr or StringIO()
     output_mode.format = requested_format(sys.argv[1:])
     try:
         code = app(standalone_mode=False) or DONE

@@ -58,8 +58,15 @@ def retire(
     from memberflow.client.start import make_request
     from memberflow.payloads.requests import RemoveRequest
 
-    fields = {"retiring": True, "ignore_missing": True, "min_voters": min_voters, "requested_by": requested_by}
-    request = make_request(RemoveRequest, cluster=cluster, member=name, **fields)
+    request = make_request(
+        RemoveRequest,
+        cluster=cluster,
+        member=name,
+        retiring=True,
+        ignore_missing=True,
+        min_voters=min_voters,
+        requested_by=requested_by,
+    )
     run(_retire(request, math.inf if timeout is None else timeout.total_seconds()), json=json, output=output)
 
 
@@ -67,7 +74,8 @@ async def _retire(request: RemoveRequest, timeout: float) -> int:
     from memberflow.cli.gate import wait_at_gate
     from memberflow.client.retire import Retirement
 
-    retirement, result = Retirement(request), {"cluster": request.cluster, "member": request.member}
+    retirement = Retirement(request)
+    result = {"cluster": request.cluster, "member": request.member}
     try:
         await wait_at_gate(retirement.attempt, timeout)
     except CommandError as error:

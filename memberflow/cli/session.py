@@ -43,13 +43,15 @@ class LocalTemporal:
 
         if is_temporal_configured():
             return
-        file, server = clusters_file().absolute(), find(state_dir())
+        file = clusters_file().absolute()
+        server = find(state_dir())
         if server:
             check_state_directory(server.directory)
         else:
             if not file.exists():
                 return  # connecting reports the missing configuration
-            server, self.just_started = start(state_dir(), file, print_stderr), True
+            server = start(state_dir(), file, print_stderr)
+            self.just_started = True
             print_stderr("Starting a local Temporal dev server and a worker. They stop when idle.")
             if not server.info["isolated"]:
                 print_stderr(NOT_ISOLATED_WARNING)
