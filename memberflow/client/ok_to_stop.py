@@ -9,7 +9,7 @@ from temporalio.client import Client
 from memberflow.client.changes import find_open_changes
 from memberflow.client.errors import UNAVAILABLE, CommandError
 from memberflow.client.inspect import inspect
-from memberflow.membership.model.verdicts import Verdict, Wait
+from memberflow.membership.model.verdicts import Refuse, Verdict, Wait
 from memberflow.membership.reasons.codes import Code
 from memberflow.membership.reasons.failures import Failure
 from memberflow.membership.rules.guards import evaluate_stop
@@ -24,11 +24,14 @@ async def evaluate_ok_to_stop(client: Client, settings: Settings, request: StopR
     # The changes are listed before the status check and the lock is read after it, to cover one that ends or starts.
     changes, visibility_error = await find_open_changes(client, request.cluster)
     inspection = await inspect(client, settings, request.cluster)
-    verdict, lock = evaluate_stop(inspection.status, replace(request, warnings=inspection.warnings)), inspection.lock
-    if getattr(verdict, "code", "") in (Failure.MEMBER_NOT_FOUND, Failure.AMBIGUOUS_MEMBER):
+    verdict = evaluate_stop(inspection.status, replace(request, warnings=inspection.warnings))
+    if isinstance(verdict, Wait | Refuse) and verdict.code in (Failure.MEMBER_NOT_FOUND, Failure.AMBIGUOUS_MEMBER):
         return verdict, inspection
-    if change_id := (lock and lock.holder) or next((change.workflow_id for change in changes), ""):
-        return _wait_for_change(request.cluster, change_id), inspection
+    lock = inspection.lock
+    if lock and lock.holder:
+        return _wait_for_change(request.cluster, lock.holder), inspection
+    if changes:
+        return _wait_for_change(request.cluster, changes[0].workflow_id), inspection
     if lock is None:
         raise _lookup_error("the worker could not read the cluster lock from Temporal", Code.LOCK_UNKNOWN)
     if visibility_error:
