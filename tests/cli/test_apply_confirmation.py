@@ -85,6 +85,15 @@ def test_any_other_reply_starts_nothing(cluster, members_file, interactive, repl
     assert list(cluster.harness.executions.running(cluster.name)) == []
 
 
+def test_members_piped_through_dev_stdin_need_confirmation(cluster, members_file, interactive):
+    command = interactive("apply", cluster.name, "--from", "/dev/stdin", "--prune", stdin=members_file.read_text())
+    command.wait_for_text(PROMPT)
+    command.terminal.type("no\n")
+    code, screen = command.wait()
+    assert code == 1, screen
+    assert cluster.changes() == []
+
+
 def test_yes_option_skips_the_prompt(cluster, unlisted, members_file, interactive):
     code, screen = interactive("apply", cluster.name, "--from", members_file.name, "--prune", "--yes").wait(30)
     assert code == 0, screen
