@@ -30,7 +30,7 @@ from memberflow.membership.rules.cluster import check_voter_count, diagnose
 from memberflow.membership.rules.endpoints import check_configured_endpoints
 from memberflow.payloads.activity_io import InspectInput, ProbeInput
 from memberflow.payloads.ids import describe_change
-from memberflow.payloads.inspection import Inspection, Probe, Reachability
+from memberflow.payloads.inspection import ClusterSummary, Inspection, Probe
 from memberflow.payloads.lock import LockState
 
 _LOCK_UNKNOWN = Warn(
@@ -65,15 +65,15 @@ class Inspections:
         self._temporal = temporal
 
     @activity.defn
-    async def list_clusters(self, _: None = None) -> list[Reachability]:
+    async def list_clusters(self, _: None = None) -> list[ClusterSummary]:
         """List the clusters in the clusters file, with their task queues, endpoints and configuration errors."""
         with as_application_errors(is_final=lambda _: True):
             return await asyncio.to_thread(self._describe_clusters)
 
-    def _describe_clusters(self) -> list[Reachability]:
+    def _describe_clusters(self) -> list[ClusterSummary]:
         return [self._describe_cluster(cluster) for cluster in self._clusters.names()]
 
-    def _describe_cluster(self, cluster: str) -> Reachability:
+    def _describe_cluster(self, cluster: str) -> ClusterSummary:
         config_error = self._clusters.config_error(cluster)
         try:
             task_queue = self._clusters.task_queue(cluster)
@@ -81,8 +81,8 @@ class Inspections:
             configured_id = self._clusters.cluster_id(cluster)
             configured_queue = self._clusters.configured_task_queue(cluster)
         except InvalidConfiguration as error:
-            return Reachability(cluster, "", problem=Reason(config_error or str(error), error.hint, error.name))
-        return Reachability(
+            return ClusterSummary(cluster, "", problem=Reason(config_error or str(error), error.hint, error.name))
+        return ClusterSummary(
             cluster,
             task_queue,
             configured_id=configured_id,

@@ -23,7 +23,7 @@ from memberflow.client.errors import summarize_rpc_error
 from memberflow.membership.reasons.codes import Code
 from memberflow.membership.reasons.failures import Failure
 from memberflow.payloads.ids import parse_change_id
-from memberflow.payloads.inspection import ClusterList, Reachability
+from memberflow.payloads.inspection import ClusterList, ClusterSummary
 
 _COLUMNS = ("CLUSTER", "HEALTHY VOTERS", "FAILURE TOLERANCE", "VERSION", "OPEN CHANGE")
 
@@ -56,7 +56,7 @@ async def print_cluster_list(client: Client, listing: ClusterList) -> None:
         print_hint(f"show a cluster's details: `memberflow status {affected[0].cluster}`", to_stdout=True)
 
 
-def _to_json(entry: Reachability, changes: list[str]) -> dict[str, object]:
+def _to_json(entry: ClusterSummary, changes: list[str]) -> dict[str, object]:
     return {
         "cluster": entry.cluster,
         "health": asdict(entry.health) if entry.health else None,
@@ -67,13 +67,13 @@ def _to_json(entry: Reachability, changes: list[str]) -> dict[str, object]:
     }
 
 
-def _sort_key(entry: Reachability) -> tuple[_Severity, int, str]:
+def _sort_key(entry: ClusterSummary) -> tuple[_Severity, int, str]:
     """Sort by severity, then by failure tolerance with an unknown one first, and then by name."""
     tolerance = entry.health.failure_tolerance if entry.health else -1
     return (_severity(entry), tolerance, entry.cluster)
 
 
-def _severity(entry: Reachability) -> _Severity:
+def _severity(entry: ClusterSummary) -> _Severity:
     health = entry.health
     if not health:
         return _Severity.CRITICAL if _known_outage(entry) else _Severity.UNCHECKED
@@ -85,13 +85,13 @@ def _severity(entry: Reachability) -> _Severity:
     return _Severity.WARNING if entry.problem or entry.warnings else _Severity.HEALTHY
 
 
-def _known_outage(entry: Reachability) -> str:
+def _known_outage(entry: ClusterSummary) -> str:
     if entry.problem and entry.problem.code == Failure.WRONG_CLUSTER:
         return "wrong cluster"
     return "no quorum" if entry.lacks_quorum else ""
 
 
-def _health_cells(entry: Reachability) -> tuple[str, str, str]:
+def _health_cells(entry: ClusterSummary) -> tuple[str, str, str]:
     health = entry.health
     if not health:
         return (_known_outage(entry) or "unknown", "-", "-")

@@ -83,8 +83,8 @@ class HealthSummary:
 
 
 @dataclass(frozen=True)
-class Reachability:
-    """The result of a worker's attempt to connect to a cluster."""
+class ClusterSummary:
+    """One entry in the list of clusters: its configuration, whether a worker can reach it, and its health."""
 
     cluster: str
     #: The task queue for the cluster's activities. Empty if the cluster's configuration is invalid.
@@ -134,7 +134,7 @@ class ClusterList:
     """The clusters configured on the workers that poll the workflow task queue."""
 
     #: The clusters, in the order of the clusters file. Empty if the file cannot be read.
-    clusters: tuple[Reachability, ...] = ()
+    clusters: tuple[ClusterSummary, ...] = ()
     #: Why the clusters file cannot be read. Empty if it can.
     problem: str = ""
     #: When a worker started to handle the request, as a Unix time on the Temporal server's clock.
