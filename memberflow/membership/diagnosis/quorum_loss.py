@@ -20,7 +20,8 @@ def quorum_loss_error(members: tuple[Member, ...], unresponsive: Mapping[str, st
     """
     voters = [m for m in members if not m.is_learner]
     unresponsive_voters = [m for m in voters if m.id in unresponsive]
-    responsive_count, majority = len(voters) - len(unresponsive_voters), quorum(len(voters))
+    responsive_count = len(voters) - len(unresponsive_voters)
+    majority = quorum(len(voters))
     if responsive_count >= majority:
         return None
     summary = f"this worker cannot reach a quorum ({responsive_count}/{len(voters)} voters responding)"

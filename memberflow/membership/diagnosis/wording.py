@@ -188,7 +188,8 @@ def describe_failure(status: ClusterStatus, voter: Member) -> str:
 
 def describe_voter_state(status: ClusterStatus, voter: Member) -> str:
     """Say why a voter does not count."""
-    name, cause = voter.name or voter.label, status.unresponsive_reason(voter.id)
+    name = voter.name or voter.label
+    cause = status.unresponsive_reason(voter.id)
     match status.state(voter):
         case State.DIVERGED:
             revision = status.revisions.get(voter.id)
@@ -216,7 +217,8 @@ def describe_voter_state(status: ClusterStatus, voter: Member) -> str:
 
 def _describe_backlog(status: ClusterStatus, voter: Member) -> str:
     """Describe how far a voter in an unknown state trails the leader. Empty if it is not known to."""
-    progress, leader = status.progress.get(voter.id), status.progress.get(status.leader)
+    progress = status.progress.get(voter.id)
+    leader = status.progress.get(status.leader)
     if progress is None or leader is None or status.state(voter) is not State.UNKNOWN:
         return ""
     if progress.state == RaftState.SNAPSHOT:
