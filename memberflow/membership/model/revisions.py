@@ -34,9 +34,16 @@ def find_diverged(compared: Collection[str], conflicts: Collection[tuple[str, st
     If some voters disagree and there is no such group, or the conflicts leave open which voters form it, return all of
     them.
     """
-    pairs = [{*pair} for pair in conflicts if {*pair} <= {*compared}]
+    compared_ids = frozenset(compared)
+    pairs = [set(pair) for pair in conflicts if compared_ids.issuperset(pair)]
     if not pairs:
         return frozenset()
-    group = {voter for voter in compared if sum({voter, other} not in pairs for other in compared) >= majority}
-    is_majority = len(group) >= majority and not any(pair <= group for pair in pairs)
-    return frozenset(compared) - group if is_majority else frozenset(compared)
+    group = set()
+    for voter in compared:
+        agreeing = [other for other in compared if {voter, other} not in pairs]
+        if len(agreeing) >= majority:
+            group.add(voter)
+    has_inner_conflict = any(pair <= group for pair in pairs)
+    if len(group) < majority or has_inner_conflict:
+        return compared_ids
+    return compared_ids - group
