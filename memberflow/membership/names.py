@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Iterable
 from dataclasses import dataclass
 from functools import cached_property, lru_cache
 from ipaddress import AddressValueError, IPv4Address, IPv6Address
@@ -138,8 +139,10 @@ def parse_url(value: str) -> Address:
         raise ValueError(
             f"{redacted} contains more than one URL; pass them separately: `--peer-url URL --peer-url URL`"
         )
-    if (ipv6 := re.fullmatch(r"(https?)://([0-9A-Fa-f:]+:[0-9A-Fa-f:]+):(\d+)", value)) and _parse_ip(ipv6[2]):
-        raise ValueError(f"an IPv6 address in a URL needs brackets, as in {ipv6[1]}://[{ipv6[2]}]:{ipv6[3]}")
+    if unbracketed := re.fullmatch(r"(https?)://([0-9A-Fa-f:]+:[0-9A-Fa-f:]+):(\d+)", value):
+        scheme, ipv6, port_text = unbracketed.groups()
+        if _parse_ip(ipv6):
+            raise ValueError(f"an IPv6 address in a URL needs brackets, as in {scheme}://[{ipv6}]:{port_text}")
     try:
         parts = urlsplit(value)
         port = parts.port
@@ -174,6 +177,11 @@ def host_port_of(url: str) -> tuple[str, int] | None:
     """Return the host and port of a URL that etcd reported, or None if the URL is invalid."""
     address = try_parse_url(url)
     return address.host_port if address else None
+
+
+def hosts_of(urls: Iterable[str]) -> set[str]:
+    """Return the hosts of URLs that etcd reported, leaving out the invalid URLs."""
+    return {host for host, _ in filter(None, map(host_port_of, urls))}
 
 
 def is_loopback(url: str) -> bool:
@@ -224,7 +232,8 @@ def check_initial_cluster(value: str) -> str:
 def _normalize_host(host: str, *, bracketed: bool) -> str | None:
     """Return the canonical form of a host, or None if it is neither a DNS name nor an IP address."""
     if ip := _parse_ip(host):
-        return str(ip) if bracketed == (ip.version == 6) else None
+        needs_brackets = ip.version == 6
+        return str(ip) if bracketed == needs_brackets else None
     name = host.removesuffix(".")
     if bracketed or len(name) > _MAX_HOST_LENGTH or _NUMERIC_HOST.fullmatch(name):
         return None

@@ -19,7 +19,9 @@ def format_command(*words: str, **options: str | bool | Iterable[str] | None) ->
         if value is True:
             line.append(flag)
         elif value:
-            line += [word for item in ([value] if isinstance(value, str) else value) for word in (flag, item)]
+            items = [value] if isinstance(value, str) else value
+            for item in items:
+                line += [flag, item]
     return shlex.join(line)
 
 

@@ -59,8 +59,14 @@ def escape_markdown(text: str) -> str:
     Commands in backticks remain code spans, whose content Markdown does not interpret, and flags become code spans.
     """
     parts = _CODE_SPAN.split(escape_control_chars(text))
-    parts[::2] = (_COMMAND_LINE_FLAG.sub(r"`\g<0>`", _MARKDOWN_SPECIAL.sub(r"\\\1", prose)) for prose in parts[::2])
+    # Prose and code spans alternate, starting with prose.
+    parts[::2] = [_escape_prose(prose) for prose in parts[::2]]
     return "".join(parts)
+
+
+def _escape_prose(prose: str) -> str:
+    escaped = _MARKDOWN_SPECIAL.sub(r"\\\1", prose)
+    return _COMMAND_LINE_FLAG.sub(r"`\g<0>`", escaped)
 
 
 def _escape_char(character: str) -> str:
