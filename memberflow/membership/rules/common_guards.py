@@ -73,7 +73,8 @@ def _describe_blocked_leader(status: ClusterStatus) -> str:
     leader = status.member(status.leader)
     way_out = "stop etcd on it"
     url = next(filter(try_parse_url, status.endpoints_of(status.leader)), None)
-    if url and (healthy := [m for m in status.live_voters if m.id in status.statuses]):
+    healthy = [m for m in status.live_voters if m.id in status.statuses]
+    if url and healthy:
         body = f'{{"targetID":"{int(healthy[0].id, 16)}"}}'
         way_out += f", or move leadership with `curl {url}/v3/maintenance/transfer-leadership -d '{body}'`"
     return (
@@ -92,10 +93,13 @@ def wait_for_applying_quorum(status: ClusterStatus, context: StepContext) -> Wai
     """
     if not has_quorum(status, (*status.live_voters, *status.voters_in(State.DIVERGED))):
         wait = wait_for_voters(status, "stop all writes")
-        if not (remedy := hint_for_unreachable_voters(status, status.voters_out_of_reach)):
+        remedy = hint_for_unreachable_voters(status, status.voters_out_of_reach)
+        if not remedy:
             return wait
         can_be_forced = context.old_member_id is not None  # a join has no --force
-        return replace(wait, message=f"{wait.message}; {remedy}{hint_for_forcing(status) if can_be_forced else ''}")
+        if can_be_forced:
+            remedy += hint_for_forcing(status)
+        return replace(wait, message=f"{wait.message}; {remedy}")
     # The remaining voters appear to be a quorum. If any voter may block, that quorum has to work without it, so run the
     # health check to confirm that the remaining voters do apply entries.
     may_block = status.blocked or status.acknowledged or status.voters_in(State.UNKNOWN)
@@ -107,8 +111,10 @@ def wait_for_voters(status: ClusterStatus, consequence: str) -> Wait:
     causes = "; ".join(filter(None, (describe_unhealthy_voters(status), *describe_disconnected_peers(status))))
     if status.live_voters == status.voters:
         code = Code.PEERS_DISCONNECTED
+    elif status.blocked:
+        code = Code.MEMBER_STALLED
     else:
-        code = Code.MEMBER_STALLED if status.blocked else unhealthy_voters_code(status)
+        code = unhealthy_voters_code(status)
     return Wait(f"changing the membership now could {consequence}, because {causes}", code=code)
 
 
@@ -121,7 +127,8 @@ def wait_if_leader_cannot_dial(status: ClusterStatus, required: int, request: st
     etcd's strict reconfiguration check counts only the leader's own connections, although raft works over those that
     the followers have dialed (`mayAddMember` and `mayRemoveMember` in server/etcdserver/server.go).
     """
-    if sum(not status.cannot_dial(status.leader, m.id) for m in status.voters_in(*CONNECTED_STATES)) >= required:
+    dialed = [m for m in status.voters_in(*CONNECTED_STATES) if not status.cannot_dial(status.leader, m.id)]
+    if len(dialed) >= required:
         return None
     message = f"etcd will not {request} while {'; '.join(describe_disconnected_peers(status))}"
     return Wait(message, code=Code.PEERS_DISCONNECTED, stuck=True)
