@@ -28,13 +28,21 @@ def find_health_problem(status: ClusterStatus, request: StopRequest) -> Reason |
         return Reason(unhealthy, code=Code.VOTERS_DIVERGED if status.diverged else unhealthy_voters_code(status))
     if unchecked := [m.name for m in status.voters if status.state(m) is not State.HEALTHY]:
         return Reason(f"the health check has not covered {join_words(sorted(unchecked))}", code=Code.CHECKING_STATUS)
-    if disconnected := peer_connectivity_warnings(status.without(*(m.id for m in status.learners))):
-        return disconnected[0]
-    unknown = [m.name for m in status.voters if not status.connectivity or m.id in status.connectivity.without_metrics]
-    if unknown and len(status.voters) > 1 and not request.assume_connected:
-        message = f"cannot check the peer connectivity of {join_words(sorted(unknown))}: `/metrics` is unavailable"
-        hint = "give the worker access to `/metrics`, or check the peer connections yourself and use --assume-connected"
-        return Reason(message, hint, Code.PEER_CONNECTIVITY_UNKNOWN)
+    if problem := _find_connectivity_problem(status, request):
+        return problem
     if recent := recently_started(status, status.voters, request.min_uptime):
         return wait_for_uptime(recent, request.min_uptime)
     return next((warning for warning in request.warnings if warning.code == Code.BELOW_MIN_VOTERS), None)
+
+
+def _find_connectivity_problem(status: ClusterStatus, request: StopRequest) -> Reason | None:
+    """Return why the voters are not known to reach each other, or None if they are."""
+    without_learners = status.without(*(m.id for m in status.learners))
+    if disconnected := peer_connectivity_warnings(without_learners):
+        return disconnected[0]
+    unknown = [m.name for m in status.voters if not status.connectivity or m.id in status.connectivity.without_metrics]
+    if not unknown or len(status.voters) == 1 or request.assume_connected:
+        return None
+    message = f"cannot check the peer connectivity of {join_words(sorted(unknown))}: `/metrics` is unavailable"
+    hint = "give the worker access to `/metrics`, or check the peer connections yourself and use --assume-connected"
+    return Reason(message, hint, Code.PEER_CONNECTIVITY_UNKNOWN)
