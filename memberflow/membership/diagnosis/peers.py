@@ -42,7 +42,8 @@ def _warn_partitioned(status: ClusterStatus, first: Member, second: Member) -> W
         message = f"the leader receives nothing from {silent.label}, but neither reports a broken connection"
         return Warn(message, "check whether its disk hangs, and then the network", code=Code.PEERS_DISCONNECTED)
     addresses = [host_port_of(m.peer_urls[0]) or (m.peer_urls[0], 0) for m in (first, second)]
-    hosts, ports = (" and ".join(dict.fromkeys(map(str, values))) for values in zip(*addresses, strict=True))
+    hosts = " and ".join(dict.fromkeys(host for host, _ in addresses))
+    ports = " and ".join(dict.fromkeys(str(port) for _, port in addresses))
     return Warn(
         f"{first.name_or_id} and {second.name_or_id} cannot reach each other",
         f"open port {ports} between {hosts} in both directions",

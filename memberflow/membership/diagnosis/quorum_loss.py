@@ -28,12 +28,7 @@ def quorum_loss_error(members: tuple[Member, ...], unresponsive: Mapping[str, st
 
     never_started = [m for m in unresponsive_voters if not m.name]
     if never_started and responsive_count + len(never_started) >= majority:
-        urls = ", ".join(never_started[0].peer_urls)
-        error = ClusterUnreachable(f"{summary}; the member at {urls} was added as a voter and has never started")
-        member_env = build_member_env(members, never_started[0].id, "NAME").env()
-        variables = " ".join(f"{key}={value}" for key, value in member_env.items())
-        error.hint = f"to restore quorum, start etcd on that machine with this member env: {variables}"
-        return error
+        return _never_started_error(summary, members, never_started[0])
 
     causes = "; ".join(f"{m.name or m.label} is unresponsive ({unresponsive[m.id]})" for m in unresponsive_voters)
     error = ClusterUnreachable(f"{summary}; {causes}")
@@ -48,4 +43,13 @@ def quorum_loss_error(members: tuple[Member, ...], unresponsive: Mapping[str, st
         "check the machines of these voters, which may be running but unreachable from this worker. If they are down, "
         f"restart them with their existing data. If their data is lost, {recovery}"
     )
+    return error
+
+
+def _never_started_error(summary: str, members: tuple[Member, ...], voter: Member) -> ClusterUnreachable:
+    urls = ", ".join(voter.peer_urls)
+    error = ClusterUnreachable(f"{summary}; the member at {urls} was added as a voter and has never started")
+    member_env = build_member_env(members, voter.id, "NAME").env()
+    variables = " ".join(f"{key}={value}" for key, value in member_env.items())
+    error.hint = f"to restore quorum, start etcd on that machine with this member env: {variables}"
     return error

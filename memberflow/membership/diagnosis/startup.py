@@ -65,10 +65,13 @@ def diagnose_not_started(
         # A founding member's ID derives from its --initial-* flags, so an empty data directory gets the old ID again.
         fix = "replace --name and --initial-* in its unit with an EnvironmentFile=, run systemctl daemon-reload"
         old_unit = f'etcd logs "permanently removed", {fix}, and empty its data directory again'
-        advice = (start, config_file, *_advice_on_exit(status, context), f"If {old_unit}")
+        other_advice = [config_file, *_advice_on_exit(status, context)]
         # On the old member's machine, that is the likeliest cause. A resumed replacement no longer knows which that is.
-        if context.old_member_id and set(context.old_peer_urls or context.peer_urls) & set(context.peer_urls):
-            advice = (f"if {old_unit}", f"In any case, {start}", *advice[1:-1])
+        old_peer_urls = context.old_peer_urls or context.peer_urls
+        if context.old_member_id and set(old_peer_urls) & set(context.peer_urls):
+            advice = [f"if {old_unit}", f"In any case, {start}", *other_advice]
+        else:
+            advice = [start, *other_advice, f"If {old_unit}"]
         return Reason(f"nothing responds at its peer URL ({probe_result})", "\n".join(advice))
     if probe_result != status.cluster_id:
         message = (
@@ -88,7 +91,8 @@ def _advice_on_exit(status: ClusterStatus, context: StepContext) -> Iterator[str
     yield f"etcd exits if the member list has changed: get the current variables with {command}, and start it again"
     # The voter may have recovered since it served its list, so this advice cannot wait for evidence of a stall.
     unequal = 'If it still exits with "member count is unequal"'
-    if (source := member_list_source(status)) and source.id not in status.readers:
+    source = member_list_source(status)
+    if source and source.id not in status.readers:
         yield (
             f"{unequal}, it got an outdated member list from {source.name_or_id}, which may be stalled: start "
             "it again once that voter has recovered or has been stopped"

@@ -133,9 +133,8 @@ def describe_divergence(status: ClusterStatus, cluster: str) -> Warn | None:
 def _hint_for_diverged_voter(status: ClusterStatus, cluster: str, voter: Member) -> str:
     name = voter.name_or_id
     hint = f"replace {name} before any other change: `{replace_command(cluster, voter.id)}`"
-    if any(
-        alarm.kind == AlarmKind.CORRUPT for alarm in status.alarms
-    ):  # the alarm outlives the member, and blocks a join
+    # The alarm outlives the member, and blocks a join.
+    if any(alarm.kind == AlarmKind.CORRUPT for alarm in status.alarms):
         hint = (
             f"remove {name} with `memberflow remove {cluster} {voter.id} --force`, run `etcdctl alarm disarm`, and "
             f"then add a member with `memberflow join {cluster} NAME --peer-url URL`"
@@ -177,8 +176,10 @@ def unhealthy_voters_code(status: ClusterStatus) -> Code:
 
 def describe_blocked_database(status: ClusterStatus, voter_id: str) -> str:
     """Return why a voter's database is blocked, as far as that is known."""
-    causes = {True: " by a defragmentation", False: "", None: ", possibly by a defragmentation"}
-    return f"its database is blocked{causes[status.blocked[voter_id]]}"
+    is_defragmenting = status.blocked[voter_id]
+    if is_defragmenting is None:
+        return "its database is blocked, possibly by a defragmentation"
+    return "its database is blocked by a defragmentation" if is_defragmenting else "its database is blocked"
 
 
 def describe_failure(status: ClusterStatus, voter: Member) -> str:
@@ -245,15 +246,23 @@ def hint_for_down_voters(status: ClusterStatus, default_hint: str) -> str:
 
 def hint_for_unreachable_voters(status: ClusterStatus, voters: Collection[Member]) -> str:
     """Return the hint for voters that this worker cannot reach, or an empty string if there are none."""
+    rejecting = []
+    starting = []
+    out_of_reach = []
+    for voter in voters:
+        if voter.id in status.rejecting:
+            rejecting.append(voter.name_or_id)
+        elif voter.id in status.statuses or voter.id in status.listening or _describe_backlog(status, voter):
+            starting.append(voter.name_or_id)
+        else:
+            out_of_reach.append(voter.name_or_id)
     hints = []
-    if names := ", ".join(m.name_or_id for m in voters if m.id in status.rejecting):
-        hints.append(f"make the TLS and auth settings of {names} and of the clusters file match")
-    others = [m for m in voters if m.id not in status.rejecting]
-    starting = [m for m in others if m.id in (*status.statuses, *status.listening) or _describe_backlog(status, m)]
-    if names := ", ".join(m.name_or_id for m in starting):
-        hints.append(f"wait for {names} to catch up, and check its log if it does not")
-    if names := ", ".join(m.name_or_id for m in others if m not in starting):
-        hints.append(hint_for_endpoints(names))
+    if rejecting:
+        hints.append(f"make the TLS and auth settings of {', '.join(rejecting)} and of the clusters file match")
+    if starting:
+        hints.append(f"wait for {', '.join(starting)} to catch up, and check its log if it does not")
+    if out_of_reach:
+        hints.append(hint_for_endpoints(", ".join(out_of_reach)))
     return "; ".join(hints)
 
 
@@ -266,8 +275,12 @@ def describe_missing_metrics(status: ClusterStatus, members: Collection[Member])
     """Return why these members' `/metrics` could not be read."""
     slow = join_words(m.name_or_id for m in members if m.id in status.page_timeouts)
     others = join_words(m.name_or_id for m in members if m.id not in status.page_timeouts)
-    causes = (slow and f"timed out at {slow}", others and f"is unavailable at the client URL of {others}")
-    return f"`/metrics` {', and '.join(filter(None, causes))}"
+    causes = []
+    if slow:
+        causes.append(f"timed out at {slow}")
+    if others:
+        causes.append(f"is unavailable at the client URL of {others}")
+    return f"`/metrics` {', and '.join(causes)}"
 
 
 def hint_for_missing_progress(status: ClusterStatus) -> str:
@@ -280,7 +293,9 @@ def hint_for_missing_progress(status: ClusterStatus) -> str:
 def hint_for_forcing(status: ClusterStatus) -> str:
     """Return the alternative to reaching the voters that the worker cannot connect to. Empty if there are none."""
     assumption = " and that ".join(f"{m.name} is healthy" for m in status.voters_out_of_reach)
-    return assumption and f", or use --force to assume that {assumption}. If that is wrong, all writes may stop"
+    if not assumption:
+        return ""
+    return f", or use --force to assume that {assumption}. If that is wrong, all writes may stop"
 
 
 def format_voter_count(count: int) -> str:
