@@ -20,7 +20,7 @@ from memberflow.client.errors import DONE, USAGE, CommandError
 from memberflow.exec.disk import Disk, FreeSpace, RunRef
 from memberflow.exec.etcd_command import EtcdCommand, read_etcd_command
 from memberflow.exec.wal import read_identity
-from memberflow.membership.names import normalize_hex_id
+from memberflow.membership.hex_ids import normalize_hex_id
 from memberflow.membership.reasons.escaping import escape_control_chars
 
 # etcd 3.5 to 3.7 replaces the whole WAL directory when it creates its WAL, so a marker in there works only once.

@@ -82,11 +82,6 @@ def is_valid_name(value: str) -> bool:
     return len(value) <= MAX_NAME_LENGTH and _VALID_NAME.fullmatch(value) is not None
 
 
-def normalize_hex_id(text: str) -> str:
-    """Spell a member or cluster ID as etcdctl does: lowercase, without `0x` or padding. This does not validate it."""
-    return text.lower().removeprefix("0x").lstrip("0")
-
-
 @dataclass(frozen=True)
 class Address:
     """A parsed etcd client or peer URL."""
