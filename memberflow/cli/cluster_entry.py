@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from memberflow.client.errors import USAGE, CommandError
+from memberflow.membership.hex_ids import format_cluster_id_setting
 
 if TYPE_CHECKING:
     from memberflow.local.etcd_detection import DetectedEtcd
@@ -162,7 +163,7 @@ def _cluster_id_edits(text: str, cluster_id: str) -> Iterator[str]:
     """Yield copies of `text` in which `cluster_id` is inserted before a key that may belong to the table."""
     for match in _REQUIRED_KEY.finditer(text):
         key_prefix = match[1]
-        setting = f'{key_prefix}cluster_id = "{cluster_id}"'
+        setting = f"{key_prefix}{format_cluster_id_setting(cluster_id)}"
         for separator in ("\n", ","):  # an inline table separates its keys with commas
             yield text[: match.start()] + setting + separator + text[match.start() :]
 

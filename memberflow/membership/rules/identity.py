@@ -21,6 +21,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterable, Mapping
 
+from memberflow.membership.hex_ids import format_cluster_id_setting
 from memberflow.membership.model.status import ClusterStatus
 from memberflow.membership.model.verdicts import Refuse
 from memberflow.membership.reasons.errors import ClusterUnreachable, MemberflowError, WrongCluster
@@ -101,7 +102,7 @@ def hint_for_other_cluster(found_id: str, file: object) -> str:
     """Return both explanations for an unexpected cluster ID. `file` is the worker's clusters file."""
     return (
         f"if an outdated endpoint now belongs to another cluster, correct the endpoints in {file}. If the cluster was "
-        f'restored or rebuilt instead, set this in its entry there: `cluster_id = "{found_id}"`'
+        f"restored or rebuilt instead, set this in its entry there: `{format_cluster_id_setting(found_id)}`"
     )
 
 
