@@ -68,7 +68,10 @@ def _fall_back(etcd: Etcd, error: MemberflowError, cluster: str, clusters: Clust
     recorded_id = clusters.cluster_id(cluster) or past_id
     if not recorded_id:
         raise error
-    require_recorded_cluster(etcd.identify_endpoints(None), recorded_id)
+    endpoints = etcd.identify_endpoints(None)
+    require_recorded_cluster(endpoints, recorded_id)
+    if isinstance(error, WrongCluster) and recorded_id not in endpoints.values():
+        raise error  # no endpoint has responded this time, which does not refute the error
     # After a restore, the clusters file has a newer ID than that change.
     if outcome and past_id == recorded_id:
         return etcd.pinned_to(recorded_id, outcome.voter_urls)

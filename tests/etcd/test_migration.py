@@ -17,7 +17,7 @@ from memberflow.etcd.discovery import Discovery
 from memberflow.local.etcd_cluster import bootstrap
 from memberflow.local.processes import free_port
 from memberflow.membership.reasons.errors import ClusterUnreachable, WrongCluster
-from memberflow.membership.reasons.etcd_errors import Kind
+from memberflow.membership.reasons.etcd_errors import EtcdError, Kind
 from memberflow.payloads.activity_io import PreflightInput
 from memberflow.payloads.requests import PlanRequest
 from support.checks.etcd_errors import raises_etcd_error
@@ -178,3 +178,12 @@ def test_endpoint_without_a_leader_is_not_outvoted_by_another_cluster(worker, me
         worker.configure(members.new.client_url, electing.url)
         with pytest.raises(ClusterUnreachable, match="no leader"):
             worker.start_change()
+
+
+def test_endpoint_that_has_led_to_another_cluster_is_not_excused_by_a_later_timeout(worker, members, monkeypatch):
+    url = members.new.client_url
+    timeout = EtcdError(Kind.DeadlineExceeded, "Deadline Exceeded", endpoint=url)
+    monkeypatch.setattr(EtcdClient, "identify_endpoints", lambda *_: {url: timeout})
+    worker.configure(url)
+    with pytest.raises(WrongCluster):
+        worker.start_change()
