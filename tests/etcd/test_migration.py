@@ -187,3 +187,28 @@ def test_endpoint_that_has_led_to_another_cluster_is_not_excused_by_a_later_time
     worker.configure(url)
     with pytest.raises(WrongCluster):
         worker.start_change()
+
+
+# ---- Without a recorded ID, as during `setup`. The first endpoint is outdated, and accepts the password. ----
+
+
+@pytest.fixture
+def root(tmp_path):
+    """Return the settings for the root user."""
+    (tmp_path / "password").write_text(PASSWORD)
+    return {"username": "root", "password_file": tmp_path / "password"}
+
+
+def test_token_of_the_first_endpoint_does_not_hide_another_cluster(members, root):
+    with client(members.new.client_url, members.old.client_url, **root) as etcd:
+        with pytest.raises(WrongCluster, match=f"belongs to cluster {members.old.cluster_id}"):
+            etcd.check_status()
+        assert etcd.pinned_to(members.old.cluster_id).check_status().cluster_id == members.old.cluster_id
+
+
+def test_token_of_the_first_endpoint_does_not_hide_a_rejected_password(members, root):
+    with (
+        client(members.new.client_url, members.other_password.client_url, **root) as etcd,
+        raises_etcd_error(Kind.AuthFailed),
+    ):
+        etcd.check_status()

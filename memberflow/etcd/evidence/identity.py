@@ -5,16 +5,17 @@ from __future__ import annotations
 from collections.abc import Collection
 from functools import partial
 
-from memberflow.etcd.evidence.reads import STATUS_REQUEST
+from memberflow.etcd.evidence.reads import STATUS_REQUEST, successful
 from memberflow.etcd.parsing import hex_id
 from memberflow.etcd.scheduler import Scheduler
 from memberflow.etcd.transport.auth import Issuers, Token
 from memberflow.etcd.transport.errors import Responses
 from memberflow.etcd.transport.rpc import RpcClient
 from memberflow.membership.etcd import ConnectionConfig
-from memberflow.membership.model.status import ClusterStatus
+from memberflow.membership.model.status import ClusterStatus, Member
 from memberflow.membership.names import parse_url
 from memberflow.membership.reasons.errors import MemberflowError, WrongCluster
+from memberflow.membership.reasons.etcd_errors import Kind, has_kind
 from memberflow.membership.rules.identity import select_cluster
 
 # The timeout in seconds for asking an endpoint for its cluster ID.
@@ -75,14 +76,42 @@ def find_confirming_endpoint(access: ConnectionConfig, status: ClusterStatus, to
     return None
 
 
-def identify_endpoints(access: ConnectionConfig, scheduler: Scheduler) -> dict[str, str | MemberflowError]:
+def require_one_cluster(
+    access: ConnectionConfig, scheduler: Scheduler, responses: Responses, members: Collection[Member]
+) -> None:
     """
-    Return the cluster ID or the error of each configured endpoint, on a new connection and with a token of its own.
+    Raise WrongCluster or AuthFailed if the token of a first status check has hidden a second cluster.
+
+    Without a known ID, the token comes from the first endpoint that accepts the password, which may be outdated. The
+    endpoints of any other cluster then fail without revealing their ID. `responses` are the check's Status responses,
+    and `members` is its member list.
+    """
+    advertised = {url for member in members for url in member.client_urls}
+    unlisted = [url for url in access.endpoints if url not in advertised]
+    hidden = [url for url in unlisted if has_kind(responses.get(url), Kind.InvalidAuthToken, Kind.DeadlineExceeded)]
+    cluster_by_url = {
+        url: hex_id(response.header.cluster_id)
+        for url, response in successful(responses).items()
+        if url in access.endpoints
+    }
+    for url, result in identify_endpoints(access, scheduler, hidden).items():
+        if isinstance(result, str):
+            cluster_by_url[url] = result
+        elif has_kind(result, Kind.AuthFailed):
+            raise result
+    select_cluster(cluster_by_url, expected_id="", previous_id="")
+
+
+def identify_endpoints(
+    access: ConnectionConfig, scheduler: Scheduler, urls: Collection[str]
+) -> dict[str, str | MemberflowError]:
+    """
+    Return the cluster ID or the error of each of these endpoints, on a new connection and with a token of its own.
 
     Another cluster would reject the worker's token or, if it was restored from a snapshot, let the request time out.
     """
-    results = scheduler.gather(partial(_read_cluster_id, access, url, None) for url in access.endpoints)
-    return dict(zip(access.endpoints, results, strict=True))
+    results = scheduler.gather(partial(_read_cluster_id, access, url, None) for url in urls)
+    return dict(zip(urls, results, strict=True))
 
 
 def _read_cluster_id(access: ConnectionConfig, url: str, token: Token | None) -> str | MemberflowError:
