@@ -118,6 +118,10 @@ class ClusterInUse:
             auth.UserGrantRole(rpc_pb2.AuthUserGrantRoleRequest(user="root", role="root"))
             auth.AuthEnable(rpc_pb2.AuthEnableRequest())
 
+    def has_configured_endpoint(self) -> bool:
+        """Return whether one of the endpoints in the clusters file still leads to a running voter."""
+        return any(m.client_url in self._access.endpoints and m.process.exit_code() is None for m in self.voters)
+
     def assert_other_cluster_unchanged(self) -> None:
         """Assert that it has received no membership request, not even one that a rollback has undone."""
         page = http_get(self.other.client_url, "/metrics", tls_context(self._access), 20).body.decode()

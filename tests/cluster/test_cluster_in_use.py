@@ -65,6 +65,9 @@ class Operator:
         self._output = ""
 
     def start(self, command: str, *args: str) -> Command:
+        if not self._cluster.has_configured_endpoint():
+            # Commands are refused while the endpoints lead only to the other cluster. See `assert_saw_only`.
+            self._cluster.other.machine.go_silent()
         return self._harness.command(command, NAME, *args)
 
     def finish(self, command: Command) -> CommandResult:
@@ -96,6 +99,11 @@ class Operator:
     def assert_saw_only(self, *expected: str) -> None:
         """Assert that only our cluster was dealt with, and is healthy. All output must be routine or `expected`."""
         assert "3/3 voters healthy, failure tolerance 1" in self.run("status").stdout
+        self._cluster.other.machine.come_back()
+        if not self._cluster.has_configured_endpoint():
+            refused = self._harness.run("status", NAME)
+            assert refused.code != 0
+            assert "WrongCluster" in refused.stderr
         self._cluster.assert_other_cluster_unchanged()
         assert self._cluster.other.name not in self._output
         output = "".join(f"{line.strip()}\n" for line in self._output.splitlines() if line)
