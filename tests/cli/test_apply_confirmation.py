@@ -85,8 +85,9 @@ def test_any_other_reply_starts_nothing(cluster, members_file, interactive, repl
     assert list(cluster.harness.executions.running(cluster.name)) == []
 
 
-def test_members_piped_through_dev_stdin_need_confirmation(cluster, members_file, interactive):
-    command = interactive("apply", cluster.name, "--from", "/dev/stdin", "--prune", stdin=members_file.read_text())
+@pytest.mark.parametrize("path", ["/dev/stdin", "/dev/fd/0"])
+def test_members_piped_through_a_path_to_stdin_need_confirmation(cluster, members_file, interactive, path):
+    command = interactive("apply", cluster.name, "--from", path, "--prune", stdin=members_file.read_text())
     command.wait_for_text(PROMPT)
     command.terminal.type("no\n")
     code, screen = command.wait()
