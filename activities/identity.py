@@ -121,9 +121,10 @@ def refuse_other_cluster(
     Refuse a cluster whose ID differs from the one that the last successful change recorded.
 
     `cluster_id` in the clusters file takes precedence, and every status check is already verified against it.
-    `workaround` is passed to `TemporalClient.call_or_default`.
+    With a `workaround`, the lookup must succeed: see `TemporalClient.call_or_fail`.
     """
     if clusters.cluster_id(cluster):
         return None
-    outcome = temporal.call_or_default(last_successful_outcome(temporal.client, cluster), None, workaround)
+    lookup = last_successful_outcome(temporal.client, cluster)
+    outcome = temporal.call_or_fail(lookup, workaround) if workaround else temporal.call_or_default(lookup, None)
     return refuse_changed_id(status, outcome.cluster_id or "", clusters.path) if outcome else None

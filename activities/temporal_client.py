@@ -50,22 +50,25 @@ class TemporalClient:
             future.cancel()
             raise
 
-    def call_or_default(self, coroutine: Coroutine[Any, Any, T], default: T, workaround: str | None = None) -> T:
-        """
-        Run a lookup of other changes like `call`, but return `default` if it fails, so that it cannot block a change.
+    def call_or_default(self, lookup: Coroutine[Any, Any, T], default: T) -> T:
+        """Run a lookup of other changes like `call`, but return `default` if it fails, so that it blocks no change."""
+        try:
+            return self.call(lookup)
+        except Exception as error:  # noqa: BLE001  (the change can do without the result, whatever has gone wrong)
+            activity.logger.warning(_describe_failed_lookup(error))
+            return default
 
-        Pass `workaround` if the wrong member could be removed without the result. A failure then raises a retryable
-        ApplicationError instead, whose message gives the cause and the workaround for the operator.
+    def call_or_fail(self, lookup: Coroutine[Any, Any, T], workaround: str) -> T:
+        """
+        Run a lookup of other changes like `call`. Use this if the wrong member could be removed without the result.
+
+        Raises a retryable ApplicationError if it fails, whose message gives the cause and the operator's `workaround`.
         """
         try:
-            return self.call(coroutine)
+            return self.call(lookup)
         except Exception as error:
-            cause = str(error) or f"timed out after {_CALL_TIMEOUT:.0f}s"
-            message = f"cannot look up other changes in Temporal ({cause})"
-            if workaround:
-                raise ApplicationError(f"{message}; {workaround}", type="ChangeLookupFailed") from error
-            activity.logger.warning(message)
-            return default
+            message = f"{_describe_failed_lookup(error)}; {workaround}"
+            raise ApplicationError(message, type="ChangeLookupFailed") from error
 
     async def reason_not_to_send(self, cluster: str, recipient_id: str) -> ReasonNotToSend | None:
         """
@@ -101,3 +104,8 @@ class TemporalClient:
                 return "the mutation has already timed out in Temporal"
             raise
         return None
+
+
+def _describe_failed_lookup(error: Exception) -> str:
+    cause = str(error) or f"timed out after {_CALL_TIMEOUT:.0f}s"
+    return f"cannot look up other changes in Temporal ({cause})"
