@@ -11,6 +11,7 @@ from memberflow.membership.diagnosis.wording import (
     hint_for_endpoints,
     hint_for_forcing,
     hint_for_unreachable_voters,
+    replace_command,
     unhealthy_voters_code,
 )
 from memberflow.membership.model.failure_tolerance import has_quorum
@@ -23,6 +24,7 @@ from memberflow.membership.model.verdicts import Evidence, Refuse, StepContext, 
 from memberflow.membership.model.versions import parse_version
 from memberflow.membership.names import try_parse_url
 from memberflow.membership.reasons.codes import Code
+from memberflow.membership.reasons.commands import format_command
 from memberflow.membership.reasons.failures import Failure
 
 
@@ -96,14 +98,22 @@ def wait_for_applying_quorum(status: ClusterStatus, context: StepContext) -> Wai
         remedy = hint_for_unreachable_voters(status, status.voters_out_of_reach)
         if not remedy:
             return wait
-        can_be_forced = context.old_member_id is not None  # a join has no --force
-        if can_be_forced:
-            remedy += hint_for_forcing(status)
-        return replace(wait, message=f"{wait.message}; {remedy}")
+        return replace(wait, message=f"{wait.message}; {remedy}{_hint_for_forced_command(status, context)}")
     # The remaining voters appear to be a quorum. If any voter may block, that quorum has to work without it, so run the
     # health check to confirm that the remaining voters do apply entries.
     may_block = status.blocked or status.acknowledged or status.voters_in(State.UNKNOWN)
     return gather_health(status, context) if may_block else None
+
+
+def _hint_for_forced_command(status: ClusterStatus, context: StepContext) -> str:
+    """Suggest the whole command with --force, because the change may belong to an apply, which lacks that option."""
+    if context.old_member_id is None:  # a join has no --force
+        return ""
+    if context.peer_urls:
+        command = replace_command(context.cluster, context.old_member_id, context.name, context.peer_urls)
+    else:
+        command = format_command("remove", context.cluster, context.old_member_id)
+    return hint_for_forcing(status, f"cancel the change if it has started, and run `{command} --force`")
 
 
 def wait_for_voters(status: ClusterStatus, consequence: str) -> Wait:
