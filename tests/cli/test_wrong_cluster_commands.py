@@ -79,9 +79,9 @@ def test_entry_from_setup_protects_a_cluster_without_past_changes(site):
     entry = re.sub(r"endpoints = .*", f'endpoints = ["{site.address}"]', site.file.read_text())
     site.file.write_text(entry := f'[clusters.gone]\nendpoints = ["http://127.0.0.1:9"]\n{entry}')
     site.reuse_address()
-    for command in (("status", "prod"), ("doctor",), ("setup", "prod", "--refresh"), (*JOIN, "--dry-run")):
+    for command in (("status", "prod"), ("doctor",), ("setup", "prod", "--refresh")):
         site.assert_wrong_cluster(1, *command)
-    for command in (*GATES, JOIN):
+    for command in (*GATES, JOIN, (*JOIN, "--dry-run")):
         site.assert_wrong_cluster(5, *command)
     rows = [re.split(" {2,}", row)[:2] for row in site.run("status").stdout.splitlines()[1:3]]
     assert rows == [["prod", "wrong cluster"], ["gone", "unknown"]]

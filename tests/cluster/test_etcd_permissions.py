@@ -38,8 +38,8 @@ def test_missing_credentials_are_refused(harness):
     assert cluster.changes() == [], result
     assert "set username and password_file" in result.json["hint"], result
     plan = harness.run("join", cluster.name, new.name, "--peer-url", new.peer_url, "--dry-run", "--json")
-    assert plan.code == 1, plan  # there is no status to evaluate
-    assert "(UserEmpty)" in plan.json["error"], plan
+    assert plan.code == 5, plan
+    assert [check["failure"] for check in plan.json["checks"]] == ["UserEmpty"], plan
     doctor = harness.run("doctor", "--json")
     [row] = [row for row in doctor.json["checks"] if row["check"] == f"cluster {cluster.name}"]
     assert row["level"] == "fail", doctor

@@ -5,20 +5,23 @@ from __future__ import annotations
 import json
 from contextlib import suppress
 from dataclasses import dataclass, replace
+from datetime import timedelta
 from itertools import product
+from unittest.mock import Mock
 
 import pytest
 from apply_scenarios import alter_status, auto_start_members, request, start_apply, wait_for_learner
 from temporalio.client import WorkflowFailureError
 
-from activities import preflight
+from activities import preflight, status_checks
 from memberflow.cli import dry_run
 from memberflow.cli.terminal import output_mode
-from memberflow.client.errors import DONE, USAGE, CommandError
+from memberflow.client.errors import DONE, REFUSED, USAGE, CommandError
 from memberflow.client.outcomes import exit_code, read_final_outcome
 from memberflow.client.runs import describe_run
 from memberflow.membership.config.allow import Allow
 from memberflow.membership.reasons.codes import Code
+from memberflow.membership.reasons.errors import ClusterUnreachable, WrongCluster
 from memberflow.membership.reasons.etcd_errors import EtcdError, Kind
 from memberflow.payloads.apply import ApplyRequest
 from memberflow.payloads.outcomes import Outcome
@@ -216,3 +219,32 @@ async def test_apply_of_one_step_agrees_with_the_command(build, plan, case):
     assert set(change_outcome.warning_codes) <= set(warning_codes(apply_plan))
     is_list_too_short = len(as_member_list(case)) < 3  # which an apply reports before anything else
     assert apply_outcome.failure == ("TooFewVoters" if is_list_too_short else change_outcome.failure)
+
+
+STATUS_CHECK_ERRORS = {
+    "join": ClusterUnreachable("no member responds"),
+    "remove": WrongCluster("the endpoints lead to another cluster"),
+    "replace": EtcdError(Kind.AuthFailed, "etcdserver: authentication failed", "INVALID_ARGUMENT"),
+}
+
+
+@pytest.mark.parametrize("is_apply", [False, True], ids=["command", "apply"])
+@pytest.mark.parametrize("operation", STATUS_CHECK_ERRORS)
+async def test_failed_status_check_refuses_the_dry_run_like_the_command(build, plan, monkeypatch, operation, is_apply):
+    monkeypatch.setattr(status_checks, "_FIRST_CHECK_TIMEOUT", timedelta(0))
+    error = STATUS_CHECK_ERRORS[operation]
+    case = Case(operation, 5, "healthy")
+    scenario = build(case)
+    scenario.etcd.check_status = Mock(side_effect=error)
+    if is_apply:
+        change = request(scenario, *as_member_list(case))
+        handle = await start_apply(scenario, *as_member_list(case))
+    else:
+        change = as_change(scenario, case)
+        handle = await scenario.start(change)
+    outcome = await outcome_of(scenario, handle)
+    assert exit_code(outcome) == REFUSED
+    assert outcome.failure == error.name
+    code, output = await plan(change)
+    assert code == REFUSED
+    assert codes(output, "refuse") == [error.name]
