@@ -248,3 +248,12 @@ async def test_failed_status_check_refuses_the_dry_run_like_the_command(build, p
     code, output = await plan(change)
     assert code == REFUSED
     assert codes(output, "refuse") == [error.name]
+
+
+async def test_dry_run_of_an_apply_warns_about_the_peer_url_of_every_new_member(make_scenario, plan):
+    scenario = make_scenario(3)
+    members = [{"name": f"etcd-{number}", "peer_urls": [url(f"etcd-{number}")]} for number in (1, 2, 3)]
+    on_client_port = [{"name": name, "peer_urls": [f"http://{name}:2379"]} for name in ("etcd-4", "etcd-5")]
+    for count in (1, 2):
+        _, output = await plan(ApplyRequest(cluster=scenario.name, members=members + on_client_port[:count]))
+        assert warning_codes(output).count(Code.SUSPICIOUS_PEER_URL) == count

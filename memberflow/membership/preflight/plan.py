@@ -9,7 +9,7 @@ from typing import TypeVar
 
 from memberflow.membership.model.requested_change import RequestedChange
 from memberflow.membership.model.status import ClusterStatus
-from memberflow.membership.model.verdicts import Check, first_refusal
+from memberflow.membership.model.verdicts import Check, StepContext, first_refusal
 from memberflow.membership.preflight.checks import run_preflight
 from memberflow.membership.preflight.facts import ClusterFacts, Facts
 from memberflow.membership.reasons.reason import Reason
@@ -17,6 +17,7 @@ from memberflow.membership.rules.clients import check_clients
 from memberflow.membership.rules.endpoints import PlannedAdd, check_endpoints_after_apply, check_new_members_reachable
 from memberflow.membership.rules.old_member import command_for
 from memberflow.membership.rules.order import choose_order
+from memberflow.membership.rules.peer_urls import check_addresses
 
 ReasonT = TypeVar("ReasonT", bound=Reason)
 
@@ -34,6 +35,9 @@ def check_changes_together(cluster_facts: ClusterFacts, changes: Collection[Requ
     clients_updated = any(change.clients_updated for change in changes)
     adds = [_planned_add(status, change) for change in changes]
     yield from check_new_members_reachable(status, adds, cluster_facts.endpoints, cluster_facts.allow)
+    for change in changes:
+        context = StepContext(cluster_facts.cluster, status.cluster_id, change.name, peer_urls=change.peer_urls)
+        yield from check_addresses(status, context)
     yield from check_clients(status, old_member_ids, new_peer_urls, clients_updated=clients_updated)
     yield from check_endpoints_after_apply(status, cluster_facts.endpoints, old_member_ids)
 
