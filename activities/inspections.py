@@ -187,7 +187,9 @@ class Inspections:
     def check_access(self, inspect_input: InspectInput) -> Refuse | None:
         """Return a refusal if this worker's credentials do not permit membership changes, or None if they do."""
         with as_application_errors(), heartbeating():
-            return find_access_refusal(self._clusters.connect(inspect_input.cluster))
+            # The configured endpoints may all be gone, and an endpoint that does not respond denies nothing.
+            etcd, _ = check_status_for_command(inspect_input.cluster, self._clusters, self._temporal)
+            return find_access_refusal(etcd)
 
 
 def _check_voters_and_endpoints(

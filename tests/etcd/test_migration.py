@@ -8,9 +8,11 @@ from contextlib import closing
 from types import SimpleNamespace
 
 import pytest
-from stub_members import StubMember, authenticate_count, client, enable_auth
+from stub_members import StubMember, add_guest_user, authenticate_count, client, enable_auth
+from temporalio.testing import ActivityEnvironment
 
 from activities.identity import check_status_and_identity
+from activities.inspections import Inspections
 from memberflow.clusters import ClustersFile
 from memberflow.etcd.client import EtcdClient
 from memberflow.etcd.discovery import Discovery
@@ -18,7 +20,7 @@ from memberflow.local.etcd_cluster import bootstrap
 from memberflow.local.processes import free_port
 from memberflow.membership.reasons.errors import ClusterUnreachable, WrongCluster
 from memberflow.membership.reasons.etcd_errors import EtcdError, Kind
-from memberflow.payloads.activity_io import PreflightInput
+from memberflow.payloads.activity_io import InspectInput, PreflightInput
 from memberflow.payloads.requests import PlanRequest
 from support.checks.etcd_errors import raises_etcd_error
 from support.faults.latency import Latency
@@ -153,6 +155,20 @@ def test_one_endpoint_of_the_recorded_cluster_is_enough(worker, members):
 def test_unreachable_endpoints_fall_back_to_the_voters_of_the_last_change(worker, members):
     worker.configure(unreachable_url())
     assert worker.start_change() == members.old.cluster_id
+
+
+def test_permissions_are_checked_at_the_voters_of_the_last_change(worker, members, tmp_path):
+    add_guest_user(members.old)
+    (tmp_path / "guest").write_text("pass-of-guest")
+    file = tmp_path / "without_cluster_id.toml"
+    file.write_text(
+        f'[clusters.prod]\nendpoints = ["{unreachable_url()}"]\n'
+        'username = "guest"\npassword_file = "guest"\nallow.peer_urls = ["http://127.0.0.1:*"]\n'
+    )
+    inspections = Inspections(ClustersFile(file, EtcdClient, Discovery().find), worker)
+    refusal = ActivityEnvironment().run(inspections.check_access, InspectInput("prod"))
+    assert refusal is not None
+    assert refusal.code == Kind.PermissionDenied.name
 
 
 @pytest.mark.parametrize("target", ["new", "without_auth"])
