@@ -26,9 +26,9 @@ if [[ $uv == .uv/bin/uv ]]; then
     uv=$work/$uv
 fi
 
-rm -rf "$lib/memberflow/libexec"
 UV_TOOL_BIN_DIR=$prefix/bin UV_TOOL_DIR=$lib UV_PYTHON_INSTALL_DIR=$lib/python \
     "$uv" tool install --quiet --force --constraints deploy/constraints.txt "$work"
+rm -rf "$lib/memberflow/libexec"
 chmod -R a+rX "$lib" # some files have the modes of the clone, or of an earlier installation
 
 if [[ ${DEV_SERVER:-} != no ]]; then

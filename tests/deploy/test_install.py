@@ -503,3 +503,13 @@ def test_make_names_missing_debian_packages(checkout, fresh_env, missing):
     assert result.code != 0
     assert "apt-get install python3 python3-venv ca-certificates" in result.stderr
     assert not (checkout / ".uv").exists()
+
+
+def test_failed_upgrade_keeps_temporal_cli_of_previous_installation(tmp_path):
+    """uv leaves the previous installation in place if it cannot get the dependencies, as without a network."""
+    temporal = tmp_path / "lib/memberflow/memberflow/libexec/temporal"
+    temporal.parent.mkdir(parents=True)
+    temporal.touch()
+    result = run(ROOT / "deploy/install.sh", tmp_path, env={"PATH": SYSTEM_PATH, "UV": "false"})
+    assert result.code == 1, result
+    assert temporal.exists()
