@@ -158,14 +158,14 @@ def test_replace_a_dead_member(operator, cluster, client):
     client.assert_nothing_lost()
 
 
-def test_replace_a_healthy_leader(operator, cluster, client, harness):
+def test_replace_a_healthy_leader(operator, cluster, client):
     old, new = cluster.leader(), cluster.new_member()
     operator.add(new, "replace", old.name, new.name)
     cluster.terminate(old)
     operator.assert_saw_only(*NEW_MEMBER, *WATCHER_ON_OLD_MEMBER, *OUTDATED_ENDPOINTS)
     client.assert_nothing_lost()
     # Each of these stages runs a status check, which must not wait for the machines that are gone.
-    seconds = harness.run("watch", NAME, new.name, "--json").json["seconds"]
+    seconds = operator.run("watch", new.name, "--json").json["seconds"]
     assert min(seconds[stage] for stage in ("preflight", "add", "promote", "move-leader")) < CONNECT_TIMEOUT, seconds
 
 
