@@ -155,7 +155,6 @@ class ClusterInUse:
             return len(status.live_voters) == len(self.voters) and not status.connectivity.disconnected
 
         etcd = EtcdClient(replace(self._access, endpoints=tuple(m.client_url for m in self.voters)))
-        member.machine.come_back()
         member.start()
         eventually(are_connected, "the voters to connect")
 

@@ -180,7 +180,7 @@ def test_replace_a_member_on_the_same_machine(operator, cluster, client):
     client.assert_nothing_lost()
 
 
-def test_reboot_every_member(operator, cluster, client):
+def test_reboot_every_member(operator, cluster, client, harness):
     """Each member forgets the worker's token, and its machine is silent while it reboots."""
     gate = ("--timeout", "2m", "--min-uptime", "5s")
     expected = [r"Waiting: .*\(VoterRecentlyStarted\)\nNext: if this persists, the voter keeps restarting.*"]
@@ -189,6 +189,10 @@ def test_reboot_every_member(operator, cluster, client):
         cluster.shut_down(member)
         operator.run("status")
         expected += is_down(member, r"\S+ timed out")
+        # A machine's network is up well before its etcd. Otherwise, the next command could run while gRPC still reports
+        # the timeout of its last connection attempt, which it does for up to two seconds.
+        member.machine.come_back()
+        eventually(lambda: "connection refused" in harness.run("status", NAME).stdout, "the machine to be reachable")
         cluster.boot(member)
     operator.run("status", "--check", *gate)
     operator.assert_saw_only(*expected, *OUTDATED_ENDPOINTS)
