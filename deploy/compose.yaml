@@ -34,7 +34,8 @@ services:
       MEMBERFLOW_METRICS: 0.0.0.0:9464
     ports: ["127.0.0.1:9464:9464"]
     healthcheck:
-      test: [CMD, python, -c, "import urllib.request as r; r.urlopen('http://127.0.0.1:9464/readyz', timeout=4)"]
+      # Docker may set http_proxy in the container, so the check bypasses proxies.
+      test: [CMD, python, -c, "import urllib.request as r; r.build_opener(r.ProxyHandler({})).open('http://127.0.0.1:9464/readyz', timeout=4)"]
       interval: 5s
       start_period: 30s
     # Mount the directory rather than the file: editors replace files, and a file mount would keep the old version.
