@@ -266,7 +266,9 @@ async def test_preflight_checks_again_before_it_refuses_because_the_member_lists
     monkeypatch.setattr(preflight, "RECHECK_DELAY", 0)
     check_status = scenario.etcd.check_status
     conflicts = [("etcd-2 still lists etcd-4",)]
-    scenario.etcd.check_status = lambda: replace(check_status(), list_conflicts=conflicts.pop() if conflicts else ())
+    scenario.etcd.check_status = lambda **options: replace(
+        check_status(**options), list_conflicts=conflicts.pop() if conflicts else ()
+    )
     removal = await scenario.start(RemoveRequest(cluster=scenario.name, member="etcd-4", ignore_missing=True))
     assert (await removal.result()).outcome == "already-removed"
     assert not conflicts
