@@ -250,6 +250,23 @@ async def test_failed_status_check_refuses_the_dry_run_like_the_command(build, p
     assert codes(output, "refuse") == [error.name]
 
 
+@pytest.mark.parametrize("is_apply", [False, True], ids=["command", "apply"])
+async def test_dry_run_is_not_passed_by_a_running_change_that_may_still_be_refused(build, plan, is_apply):
+    """The change stays in its preflight, where it retries the status check for a minute."""
+    case = Case("join", 3, "healthy")
+    scenario = build(case)
+    scenario.etcd.check_status = Mock(side_effect=ClusterUnreachable("no member responds"))
+    if is_apply:
+        change = request(scenario, *as_member_list(case))
+        await start_apply(scenario, *as_member_list(case))
+    else:
+        change = as_change(scenario, case)
+        await scenario.start(change)
+    code, output = await plan(change)
+    assert code == REFUSED
+    assert codes(output, "refuse") == ["ClusterUnreachable"]
+
+
 async def test_dry_run_of_an_apply_warns_about_the_peer_url_of_every_new_member(make_scenario, plan):
     scenario = make_scenario(3)
     members = [{"name": f"etcd-{number}", "peer_urls": [url(f"etcd-{number}")]} for number in (1, 2, 3)]
