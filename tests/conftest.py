@@ -32,8 +32,9 @@ signal.signal(signal.SIGINT, signal.default_int_handler)
 signal.signal(signal.SIGHUP, signal.SIG_DFL)
 
 # A proxy is for downloads. The tests' own clients, such as curl and gRPC channels, must reach this machine directly.
+# So must the etcd members, whose peer URLs have names in `.test` in some tests.
 _EXEMPT_HOSTS = os.environ.get("no_proxy") or os.environ.get("NO_PROXY")
-os.environ["no_proxy"] = ",".join(filter(None, (_EXEMPT_HOSTS, "127.0.0.1,localhost")))
+os.environ["no_proxy"] = ",".join(filter(None, (_EXEMPT_HOSTS, "127.0.0.1,localhost,.test")))
 
 # Test directories, slowest first. A slow file that starts last keeps one process busy while the others are idle.
 LONGEST_FIRST = ("guarantees", "sweep", "cluster", "deploy", "docker", "cli", "contract", "temporal", "etcd", "unit")
