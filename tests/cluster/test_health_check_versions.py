@@ -8,6 +8,7 @@ import pytest
 
 from memberflow.etcd.client import EtcdClient
 from memberflow.membership.etcd import ConnectionConfig
+from memberflow.membership.model.status import BlockedBy
 from support.checks.write_load import WriteLoad
 from support.faults.disks import defragmenting, diverge, hung_disk
 from support.harness.auth import PASSWORD, credentials, enable_auth
@@ -25,7 +26,7 @@ def test_health_check_finds_diverged_and_stalled_voter(harness, tmp_path, minor)
     with WriteLoad(cluster):
         assert not any(etcd.with_health(etcd.check_status()).health.revision_conflicts for _ in range(20))
     with defragmenting(cluster, odd):
-        assert etcd.check_status().blocked == {odd_id: True}
+        assert etcd.check_status().blocked == {odd_id: BlockedBy.DEFRAGMENTATION}
     diverge(cluster, odd)
     enable_auth(cluster)
     etcd = EtcdClient(ConnectionConfig(urls, username="root", password_file=password_file))

@@ -39,7 +39,7 @@ def observe(etcd: EtcdClient, rpc, member_id: str, url: str) -> dict[str, object
         "Status": outcome("Status", STATUS_REQUEST),
         "local list": outcome("MemberList", LOCAL_LIST_REQUEST),
         "linearizable list": outcome("MemberList", LINEARIZABLE_LIST_REQUEST),
-        "is defragmenting": parsing.read_is_defragmenting(rpc.page(url, "/metrics", 1).body),
+        "defragmentation metric": parsing.read_blocked_by(rpc.page(url, "/metrics", 1).body),
         "is connected to the leader": member_id in parsing.read_active_peers(status.leader, leader_metrics),
     }
 

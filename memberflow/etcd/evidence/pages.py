@@ -14,7 +14,7 @@ from typing import NamedTuple
 from memberflow.etcd import parsing
 from memberflow.etcd.scheduler import Scheduler
 from memberflow.etcd.transport.rpc import PAGE_TIMEOUT, Page, RpcClient
-from memberflow.membership.model.status import ClusterStatus, Connectivity, Member, State
+from memberflow.membership.model.status import BlockedBy, ClusterStatus, Connectivity, Member, State
 from memberflow.membership.model.versions import may_list_learner_as_voter
 
 METRICS = "/metrics"
@@ -106,7 +106,8 @@ class Pages:
         assert status.health
         stalled = [m.id for m in status.voters_in(State.STALLED) if m.id in status.statuses]
         pages = self._read_all(status, stalled, METRICS)
-        defragmenting = {i: True for i, page in pages.items() if parsing.read_is_defragmenting(page.body)}
+        causes = {i: parsing.read_blocked_by(page.body) for i, page in pages.items()}
+        defragmenting = {i: cause for i, cause in causes.items() if cause is BlockedBy.DEFRAGMENTATION}
         health = replace(status.health, stalled=tuple(i for i in status.health.stalled if i not in defragmenting))
         return replace(status, health=health, blocked={**status.blocked, **defragmenting})
 

@@ -20,7 +20,7 @@ from memberflow.etcd.evidence.reads import LOCAL_LIST_REQUEST, STATUS_REQUEST, R
 from memberflow.etcd.evidence.status_check import CheckResult
 from memberflow.etcd.scheduler import Scheduler
 from memberflow.etcd.transport.rpc import PAGE_TIMEOUT, Page
-from memberflow.membership.model.status import ClusterStatus, Member, RaftState, State
+from memberflow.membership.model.status import BlockedBy, ClusterStatus, Member, RaftState, State
 from memberflow.membership.reasons.errors import MemberflowError
 from memberflow.membership.reasons.etcd_errors import Kind, has_kind
 
@@ -49,8 +49,7 @@ class Blocked:
     """A member whose process responds, although its database does not."""
 
     url: str
-    #: None if its `/metrics` is unavailable, or lacks that metric.
-    is_defragmenting: bool | None
+    cause: BlockedBy
 
 
 class BlockedProbe(NamedTuple):
@@ -89,9 +88,9 @@ def find_blocked(read: ReadFunction, page: PageFunction, scheduler: Scheduler, c
             body = page(url, METRICS, PAGE_TIMEOUT).body if metrics.timed_out else metrics.body
             # If the URL is a load balancer's, the metrics may have come from a different member.
             is_own = parsing.read_local_id(body) in ("", member_id)
-            is_defragmenting = parsing.read_is_defragmenting(body) if is_own else None
-            if is_defragmenting is not None or member_id not in found:  # keep what another of its URLs has shown
-                found[member_id] = Blocked(url, is_defragmenting)
+            cause = parsing.read_blocked_by(body) if is_own else BlockedBy.UNKNOWN
+            if cause is not BlockedBy.UNKNOWN or member_id not in found:  # keep what another of its URLs has shown
+                found[member_id] = Blocked(url, cause)
     unresponsive_ids = check.matches.unresponsive.keys() - check.scope.avoid
     blocked = {i: member for i, member in found.items() if i in unresponsive_ids}
     return BlockedProbe(blocked, has_missed_member=bool(successful(statuses)))

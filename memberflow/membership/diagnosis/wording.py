@@ -9,6 +9,7 @@ from memberflow.membership.model.status import (
     DISCONNECTED_STATES,
     FAILED_STATES,
     AlarmKind,
+    BlockedBy,
     ClusterStatus,
     Member,
     RaftState,
@@ -176,10 +177,13 @@ def unhealthy_voters_code(status: ClusterStatus) -> Code:
 
 def describe_blocked_database(status: ClusterStatus, voter_id: str) -> str:
     """Return why a voter's database is blocked, as far as that is known."""
-    is_defragmenting = status.blocked[voter_id]
-    if is_defragmenting is None:
-        return "its database is blocked, possibly by a defragmentation"
-    return "its database is blocked by a defragmentation" if is_defragmenting else "its database is blocked"
+    match status.blocked[voter_id]:
+        case BlockedBy.DEFRAGMENTATION:
+            return "its database is blocked by a defragmentation"
+        case BlockedBy.UNKNOWN:
+            return "its database is blocked, possibly by a defragmentation"
+        case BlockedBy.OTHER:
+            return "its database is blocked"
 
 
 def describe_failure(status: ClusterStatus, voter: Member) -> str:
