@@ -12,7 +12,7 @@ from memberflow.cli.command_line import command_line_text, keep_options
 from memberflow.cli.main import app
 from memberflow.cli.terminal import error_to_json, print_hint
 from memberflow.client.errors import USAGE, CommandError
-from memberflow.membership.reasons.commands import format_command
+from memberflow.membership.reasons.commands import expand_options, format_command, use_options
 
 URL = "https://10.0.0.14:2380"
 
@@ -34,6 +34,12 @@ def typed(monkeypatch):
 def test_format_command_quotes_words_and_omits_unset_options():
     command = format_command("join", "a b", "", peer_url=["http://[::1]:1", URL], force=True, until=None, json=False)
     assert command == f"memberflow join 'a b' --peer-url 'http://[::1]:1' --peer-url {URL} --force"
+
+
+@pytest.mark.parametrize("options", ["--force", "--order remove-first --force", "--clients-updated"])
+def test_suggested_options_expand_to_a_whole_command(options):
+    hint = expand_options(f"wait, or {use_options(options)} to continue", "run", "memberflow replace p a b")
+    assert hint == f"wait, or run `memberflow replace p a b {options}` to continue"
 
 
 def test_command_line_can_be_repeated_with_another_argument(typed):

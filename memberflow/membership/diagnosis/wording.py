@@ -294,7 +294,7 @@ def hint_for_missing_progress(status: ClusterStatus) -> str:
     return "give this worker access to `/debug/vars` at the leader's client URL"
 
 
-def hint_for_forcing(status: ClusterStatus, action: str = "use --force") -> str:
+def hint_for_forcing(status: ClusterStatus, action: str) -> str:
     """Return the alternative to reaching the voters that the worker cannot connect to. Empty if there are none."""
     assumption = " and that ".join(f"{m.name} is healthy" for m in status.voters_out_of_reach)
     if not assumption:

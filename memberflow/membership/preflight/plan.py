@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import replace
 from typing import TypeVar
@@ -12,6 +11,7 @@ from memberflow.membership.model.status import ClusterStatus
 from memberflow.membership.model.verdicts import Check, StepContext, first_refusal
 from memberflow.membership.preflight.checks import run_preflight
 from memberflow.membership.preflight.facts import ClusterFacts, Facts
+from memberflow.membership.reasons.commands import expand_options
 from memberflow.membership.reasons.reason import Reason
 from memberflow.membership.rules.clients import check_clients
 from memberflow.membership.rules.endpoints import PlannedAdd, check_endpoints_after_apply, check_new_members_reachable
@@ -20,9 +20,6 @@ from memberflow.membership.rules.order import choose_order
 from memberflow.membership.rules.peer_urls import check_addresses
 
 ReasonT = TypeVar("ReasonT", bound=Reason)
-
-# How the hints of the rules suggest the options of `remove` and `replace`.
-_SUGGESTED_OPTIONS = re.compile(r"use (?:(--force)|`(--[^`]+)`)")
 
 
 def check_changes_together(cluster_facts: ClusterFacts, changes: Collection[RequestedChange]) -> Iterable[Check]:
@@ -80,5 +77,4 @@ def suggest_command(reason: ReasonT, cluster: str, change: RequestedChange, *, i
     """
     action = "run" if is_next else "make the preceding changes one by one and then run"
     command = command_for(cluster, change, change.old)
-    hint = _SUGGESTED_OPTIONS.sub(lambda match: f"{action} `{command} {match[1] or match[2]}`", reason.hint)
-    return replace(reason, hint=hint)
+    return replace(reason, hint=expand_options(reason.hint, action, command))

@@ -2,8 +2,12 @@
 
 from __future__ import annotations
 
+import re
 import shlex
 from collections.abc import Iterable
+
+# Matches what `use_options` returns.
+_USE_OPTIONS = re.compile(r"use (?:(--force)|`(--[^`]+)`)")
 
 
 def format_command(*words: str, **options: str | bool | Iterable[str] | None) -> str:
@@ -23,6 +27,20 @@ def format_command(*words: str, **options: str | bool | Iterable[str] | None) ->
             for item in items:
                 line += [flag, item]
     return shlex.join(line)
+
+
+def use_options(options: str) -> str:
+    """
+    Return the phrase with which a hint suggests options of `remove` or `replace`, such as "use --force".
+
+    `apply` lacks those options, so it replaces this phrase with `expand_options`.
+    """
+    return "use --force" if options == "--force" else f"use `{options}`"
+
+
+def expand_options(hint: str, action: str, command: str) -> str:
+    """Replace each phrase from `use_options` in a hint with "ACTION `COMMAND OPTIONS`"."""
+    return _USE_OPTIONS.sub(lambda match: f"{action} `{command} {match[1] or match[2]}`", hint)
 
 
 def format_etcdctl(*words: str, endpoint: str = "") -> str:
