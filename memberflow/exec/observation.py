@@ -178,26 +178,37 @@ class Observation:
 
 def with_change(observed: Observation, change: OpenChange | None, ending: Ending | None) -> Observation:
     """Add the open change to the observation, or else the ending of the followed change, if it has just been read."""
-    followed = observed.followed
-    was_joining = observed.is_joining or followed is not None
     if change:
-        if followed and followed.is_open_as(change.run):
-            is_withdrawn = followed.is_withdrawn
-        else:
-            # A cancellation that precedes this process may be its predecessor's own, and a restart means "try again".
-            is_withdrawn = change.cancel_requested and not was_joining
-        return replace(
-            observed,
-            change=change,
-            is_joining=True,
-            followed=Followed(change.run, change.request, is_withdrawn),
-            request_to_repeat=observed.request_to_repeat if is_withdrawn else None,
-        )
-    if followed and ending:
-        ended = replace(followed, ending=ending, ended_at=observed.now)
-        failures = observed.failures + 1 if ended.failed_outcome else observed.failures
-        return replace(observed, change=None, is_joining=True, followed=ended, failures=failures)
-    return replace(observed, change=None, is_joining=was_joining)
+        return _with_open_change(observed, change)
+    if observed.followed is None:
+        return replace(observed, change=None)
+    if ending is None:
+        return replace(observed, change=None, is_joining=True)
+    ended = replace(observed.followed, ending=ending, ended_at=observed.now)
+    failures = observed.failures + 1 if ended.failed_outcome else observed.failures
+    return replace(observed, change=None, is_joining=True, followed=ended, failures=failures)
+
+
+def _with_open_change(observed: Observation, change: OpenChange) -> Observation:
+    """Follow this change from now on."""
+    is_withdrawn = _is_withdrawn(observed, change)
+    return replace(
+        observed,
+        change=change,
+        is_joining=True,
+        followed=Followed(change.run, change.request, is_withdrawn),
+        request_to_repeat=observed.request_to_repeat if is_withdrawn else None,
+    )
+
+
+def _is_withdrawn(observed: Observation, change: OpenChange) -> bool:
+    """Return whether `exec` itself has cancelled the open change, or may have done so before this process started."""
+    followed = observed.followed
+    if followed and followed.is_open_as(change.run):
+        return followed.is_withdrawn
+    # A cancellation that precedes this process may be its predecessor's own, and a restart means "try again".
+    is_first_change_seen = followed is None and not observed.is_joining
+    return change.cancel_requested and is_first_change_seen
 
 
 def update_sightings(observed: Observation) -> Sightings:
