@@ -130,3 +130,17 @@ def test_messages_refer_to_the_documentation_only_through_sections():
         docstrings = {node.value for node in nodes if isinstance(node, ast.Expr)}
         texts = [str(node.value) for node in nodes if isinstance(node, ast.Constant) and node not in docstrings]
         assert [text for text in texts if re.search(r"\w\.md\b|\bthe (runbook|README)", text)] == [], path
+
+
+@pytest.mark.parametrize(
+    ("fields", "option"),
+    [
+        ({"only_if_down": True}, "--only-if-down"),
+        ({"order": "add-first"}, "--order add-first"),
+        ({"clients_updated": True}, "--clients-updated"),
+    ],
+)
+def test_corrected_command_keeps_the_conditions_of_the_request(fields, option):
+    """The hint is also read in the Temporal UI and by `watch`, which do not know the original command line."""
+    [typo] = verdicts(replace_checks(cluster(5), replace_request("etcd3", **fields)))
+    assert f"`memberflow replace prod etcd-3 etcd-9 --peer-url {NEW_URL} {option}`" in typo.hint
