@@ -15,6 +15,7 @@ from status_builders import (
     removal_checks,
     replace_checks,
     replace_request,
+    verdict_named,
     verdicts,
     voter,
 )
@@ -144,3 +145,16 @@ def test_corrected_command_keeps_the_conditions_of_the_request(fields, option):
     """The hint is also read in the Temporal UI and by `watch`, which do not know the original command line."""
     [typo] = verdicts(replace_checks(cluster(5), replace_request("etcd3", **fields)))
     assert f"`memberflow replace prod etcd-3 etcd-9 --peer-url {NEW_URL} {option}`" in typo.hint
+
+
+@pytest.mark.parametrize(
+    ("name", "url", "advice"),
+    [
+        ("etcd-9", NEW_URL, "omit `--order remove-first`"),
+        ("etcd-3", NEW_URL, "its own name and peer URLs"),
+        ("etcd-9", voter(3).peer_urls[0], "its own name and peer URLs"),
+    ],
+)
+def test_refusal_to_remove_first_says_how_to_add_first(name, url, advice):
+    request = replace_request("3", name, url, order="remove-first")
+    assert advice in verdict_named("removal", replace_checks(cluster(3), request, Policy())).hint
