@@ -12,6 +12,7 @@ from status_builders import (
     cluster,
     context,
     join_checks,
+    learner,
     removal_checks,
     replace_checks,
     replace_request,
@@ -158,3 +159,8 @@ def test_corrected_command_keeps_the_conditions_of_the_request(fields, option):
 def test_refusal_to_remove_first_says_how_to_add_first(name, url, advice):
     request = replace_request("3", name, url, order="remove-first")
     assert advice in verdict_named("removal", replace_checks(cluster(3), request, Policy())).hint
+
+
+def test_replacement_does_not_call_its_own_learner_foreign():
+    checks = replace_checks(cluster(3, learner(), down=("3",)))
+    assert not [verdict for verdict in verdicts(checks) if "memberflow join" in verdict.hint]
