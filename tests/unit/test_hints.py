@@ -24,6 +24,7 @@ from status_builders import (
 from memberflow.cli.run_change import describe_outcome
 from memberflow.clusters import parse_clusters_file
 from memberflow.membership.config.policy import Policy
+from memberflow.membership.diagnosis.wording import describe_voter_state
 from memberflow.membership.names import is_misspelling
 from memberflow.membership.reasons.codes import Code
 from memberflow.membership.reasons.documentation import Section
@@ -164,3 +165,7 @@ def test_refusal_to_remove_first_says_how_to_add_first(name, url, advice):
 def test_replacement_does_not_call_its_own_learner_foreign():
     checks = replace_checks(cluster(3, learner(), down=("3",)))
     assert not [verdict for verdict in verdicts(checks) if "memberflow join" in verdict.hint]
+
+
+def test_voter_without_a_leader_is_not_called_unresponsive():
+    assert describe_voter_state(cluster(leader=""), voter(2)) == "etcd-2 responds, but is not following the leader"

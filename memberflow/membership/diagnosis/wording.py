@@ -215,6 +215,8 @@ def describe_voter_state(status: ClusterStatus, voter: Member) -> str:
             return f"{name} acknowledges entries, but is probably still applying its log ({cause})"
         case State.UP_VIA_LEADER:
             return f"{name} is up according to the leader, but this worker cannot reach it ({cause})"
+        case State.UNKNOWN if voter.id in status.statuses:
+            return f"{name} responds, but is not following the leader"
     if backlog := _describe_backlog(status, voter):
         return f"{name} does not respond to this worker ({cause}), and {backlog}"
     return f"{name} does not respond to this worker, and it is unknown whether the leader can reach it ({cause})"
