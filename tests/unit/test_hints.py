@@ -24,6 +24,7 @@ from status_builders import (
 from memberflow.cli.run_change import describe_outcome
 from memberflow.clusters import parse_clusters_file
 from memberflow.membership.config.policy import Policy
+from memberflow.membership.diagnosis.peers import member_update_command
 from memberflow.membership.diagnosis.wording import describe_voter_state
 from memberflow.membership.names import is_misspelling
 from memberflow.membership.reasons.codes import Code
@@ -169,3 +170,8 @@ def test_replacement_does_not_call_its_own_learner_foreign():
 
 def test_voter_without_a_leader_is_not_called_unresponsive():
     assert describe_voter_state(cluster(leader=""), voter(2)) == "etcd-2 responds, but is not following the leader"
+
+
+def test_second_client_url_is_not_taken_for_a_new_peer_address():
+    member = replace(voter(3), client_urls=(*voter(3).client_urls, "http://balancer.example:2379"))
+    assert member_update_command(member) == "etcdctl member update 3 --peer-urls=URL"

@@ -70,10 +70,12 @@ def member_update_command(voter: Member) -> str:
 
 
 def _guess_peer_url(member: Member) -> str | None:
-    """Infer a moved member's new peer URL from its client URLs. Return None unless they have exactly one other host."""
+    """Infer a moved member's new peer URL from its client URLs. Return None unless they all have one new host."""
     peer = try_parse_url(member.peer_urls[0])
     if peer is None:
         return None
     clients = filter(None, map(try_parse_url, member.client_urls))
-    hosts = {client.host for client in clients if not client.is_loopback and not client.is_unspecified} - {peer.host}
-    return str(replace(peer, host=hosts.pop())) if len(hosts) == 1 else None
+    hosts = {client.host for client in clients if not client.is_loopback and not client.is_unspecified}
+    if len(hosts) != 1 or peer.host in hosts:
+        return None
+    return str(replace(peer, host=hosts.pop()))
