@@ -25,7 +25,7 @@ from memberflow.cli.run_change import describe_outcome
 from memberflow.clusters import parse_clusters_file
 from memberflow.membership.config.policy import Policy
 from memberflow.membership.diagnosis.peers import member_update_command
-from memberflow.membership.diagnosis.wording import describe_voter_state
+from memberflow.membership.diagnosis.wording import describe_voter_state, save_snapshot_command
 from memberflow.membership.names import is_misspelling
 from memberflow.membership.reasons.codes import Code
 from memberflow.membership.reasons.documentation import Section
@@ -175,3 +175,9 @@ def test_voter_without_a_leader_is_not_called_unresponsive():
 def test_second_client_url_is_not_taken_for_a_new_peer_address():
     member = replace(voter(3), client_urls=(*voter(3).client_urls, "http://balancer.example:2379"))
     assert member_update_command(member) == "etcdctl member update 3 --peer-urls=URL"
+
+
+@pytest.mark.parametrize("local_url", ["http://127.0.0.1:2379", "http://0.0.0.0:2379"])
+def test_snapshot_command_prefers_a_url_that_works_from_any_machine(local_url):
+    assert "=http://192.168.0.1:2379 " in save_snapshot_command([local_url, "http://192.168.0.1:2379"], "a.db")
+    assert f"={local_url} " in save_snapshot_command([local_url], "a.db")

@@ -16,7 +16,7 @@ from memberflow.membership.model.status import (
     State,
 )
 from memberflow.membership.model.verdicts import Warn
-from memberflow.membership.names import is_valid_name, try_parse_url
+from memberflow.membership.names import is_loopback, is_unspecified, is_valid_name, try_parse_url
 from memberflow.membership.reasons.codes import Code
 from memberflow.membership.reasons.commands import format_command, format_etcdctl
 from memberflow.membership.reasons.documentation import Section
@@ -40,8 +40,9 @@ def join_command(cluster: str, name: str = "NAME", peer_urls: Iterable[str] = ("
 
 
 def save_snapshot_command(client_urls: Iterable[str], file: str) -> str:
-    """Return the command that saves a snapshot from the first valid one of a member's client URLs."""
-    url = next(filter(try_parse_url, client_urls), "URL")
+    """Return the command that saves a member's snapshot, if possible from a URL that works on other machines too."""
+    valid_urls = filter(try_parse_url, client_urls)
+    url = min(valid_urls, key=lambda url: is_loopback(url) or is_unspecified(url), default="URL")
     return format_etcdctl("snapshot", "save", file, endpoint=url)
 
 
