@@ -132,7 +132,8 @@ def parse_url(value: str) -> Address:
     redacted = repr(re.sub(r"//.*@", "//…@", value)[:200])
     if ",http" in value:
         raise ValueError(
-            f"{redacted} contains more than one URL; pass them separately: `--peer-url URL --peer-url URL`"
+            f"{redacted} contains more than one URL; pass them separately: "
+            '`["URL", "URL"]` in a file, or `--peer-url URL --peer-url URL` on the command line'
         )
     if unbracketed := re.fullmatch(r"(https?)://([0-9A-Fa-f:]+:[0-9A-Fa-f:]+):(\d+)", value):
         scheme, ipv6, port_text = unbracketed.groups()

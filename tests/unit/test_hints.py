@@ -181,3 +181,8 @@ def test_second_client_url_is_not_taken_for_a_new_peer_address():
 def test_snapshot_command_prefers_a_url_that_works_from_any_machine(local_url):
     assert "=http://192.168.0.1:2379 " in save_snapshot_command([local_url, "http://192.168.0.1:2379"], "a.db")
     assert f"={local_url} " in save_snapshot_command([local_url], "a.db")
+
+
+def test_comma_separated_endpoints_get_advice_for_a_file():
+    tables = parse_clusters_file('clusters.prod.endpoints = ["http://a:2379,http://b:2379"]')
+    assert '["URL", "URL"]' in tables.errors["clusters.prod"]
