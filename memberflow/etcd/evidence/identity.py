@@ -59,25 +59,25 @@ def _describe_wrong_cluster(url: str, cluster_id: int) -> str:
     return f"{url} belongs to cluster {cluster_id:x}"
 
 
-def find_confirming_endpoint(access: ConnectionConfig, status: ClusterStatus, token: Token | None) -> str | None:
+def find_confirming_endpoint(config: ConnectionConfig, status: ClusterStatus, token: Token | None) -> str | None:
     """
     Return a configured endpoint that leads to the cluster of `status`, or None if that check does not show one.
 
     A member's own IP address needs no further request. A name or a load balancer may have been pointed at another
     cluster while the connection stayed open, so it is asked again on a new connection, with the worker's `token`.
     """
-    responding = [url for member in status.statuses.values() for url in member.urls if url in access.endpoints]
+    responding = [url for member in status.statuses.values() for url in member.urls if url in config.endpoints]
     advertised = {url for member in status.members for url in member.client_urls}
     for url in responding:
         if url in advertised and parse_url(url).ip:
             return url
-    if responding and _read_cluster_id(access, responding[0], token) == status.cluster_id:
+    if responding and _read_cluster_id(config, responding[0], token) == status.cluster_id:
         return responding[0]
     return None
 
 
 def require_one_cluster(
-    access: ConnectionConfig, scheduler: Scheduler, responses: Responses, members: Collection[Member]
+    config: ConnectionConfig, scheduler: Scheduler, responses: Responses, members: Collection[Member]
 ) -> None:
     """
     Raise WrongCluster or AuthFailed if the token of a first status check has hidden a second cluster.
@@ -87,14 +87,14 @@ def require_one_cluster(
     and `members` is its member list.
     """
     advertised = {url for member in members for url in member.client_urls}
-    unlisted = [url for url in access.endpoints if url not in advertised]
+    unlisted = [url for url in config.endpoints if url not in advertised]
     hidden = [url for url in unlisted if has_kind(responses.get(url), Kind.InvalidAuthToken, Kind.DeadlineExceeded)]
     cluster_by_url = {
         url: hex_id(response.header.cluster_id)
         for url, response in successful(responses).items()
-        if url in access.endpoints
+        if url in config.endpoints
     }
-    for url, result in identify_endpoints(access, scheduler, hidden).items():
+    for url, result in identify_endpoints(config, scheduler, hidden).items():
         if isinstance(result, str):
             cluster_by_url[url] = result
         elif has_kind(result, Kind.AuthFailed):
@@ -103,20 +103,20 @@ def require_one_cluster(
 
 
 def identify_endpoints(
-    access: ConnectionConfig, scheduler: Scheduler, urls: Collection[str]
+    config: ConnectionConfig, scheduler: Scheduler, urls: Collection[str]
 ) -> dict[str, str | MemberflowError]:
     """
     Return the cluster ID or the error of each of these endpoints, on a new connection and with a token of its own.
 
     Another cluster would reject the worker's token or, if it was restored from a snapshot, let the request time out.
     """
-    results = scheduler.gather(partial(_read_cluster_id, access, url, None) for url in urls)
+    results = scheduler.gather(partial(_read_cluster_id, config, url, None) for url in urls)
     return dict(zip(urls, results, strict=True))
 
 
-def _read_cluster_id(access: ConnectionConfig, url: str, token: Token | None) -> str | MemberflowError:
+def _read_cluster_id(config: ConnectionConfig, url: str, token: Token | None) -> str | MemberflowError:
     """Ask an endpoint for its cluster ID on a new connection. Without `token`, log in there if a user is configured."""
-    rpc = RpcClient(access)
+    rpc = RpcClient(config)
     rpc.auth.token = token
     issuers = Issuers([] if token else [url])
     response = rpc.read([url], "Status", STATUS_REQUEST, IDENTIFY_TIMEOUT, issuers)[url]

@@ -42,10 +42,10 @@ class MemberCertificates:
         self._scheduler = scheduler
         self._by_peer_url: dict[str, _Reading] = {}
 
-    def find_expiring(self, members: Iterable[Member], access: ConnectionConfig) -> tuple[Reason, ...]:
+    def find_expiring(self, members: Iterable[Member], config: ConnectionConfig) -> tuple[Reason, ...]:
         """Return a warning for each URL whose certificate expires soon, and for each unreadable peer certificate."""
         checks = [
-            partial(self._check_expiry, member, url, access)
+            partial(self._check_expiry, member, url, config)
             for member in members
             for url in (*member.client_urls, *member.peer_urls)
             if url.startswith("https:")
@@ -53,9 +53,9 @@ class MemberCertificates:
         warnings = self._scheduler.gather(checks[:MAX_URLS])
         return tuple(warning for warning in warnings if warning)
 
-    def _check_expiry(self, member: Member, url: str, access: ConnectionConfig) -> Reason | None:
+    def _check_expiry(self, member: Member, url: str, config: ConnectionConfig) -> Reason | None:
         if url in member.client_urls:
-            certificate = peek_certificate(url, HANDSHAKE_TIMEOUT, access)
+            certificate = peek_certificate(url, HANDSHAKE_TIMEOUT, config)
             if certificate is None:
                 return None
         else:

@@ -110,8 +110,8 @@ class _Login:
 class Authenticator:
     """The auth token of one cluster. Thread-safe: only one thread logs in at a time, and the others use its token."""
 
-    def __init__(self, access: ConnectionConfig, connections: ConnectionPool) -> None:
-        self._access = access
+    def __init__(self, config: ConnectionConfig, connections: ConnectionPool) -> None:
+        self._config = config
         self._connections = connections
         self._login_lock = Lock()
         #: The URL and method of each read that has been rejected even with a new token, and has kept being rejected.
@@ -122,7 +122,7 @@ class Authenticator:
     @property
     def has_user(self) -> bool:
         """Whether the clusters file names a user to log in as."""
-        return self._access.username is not None
+        return self._config.username is not None
 
     @property
     def is_enabled(self) -> bool:
@@ -133,13 +133,13 @@ class Authenticator:
 
     def metadata(self, url: str, token: Token | None) -> list[tuple[str, str]]:
         """Return the gRPC metadata with which a request to `url` carries the token. Empty if it must not."""
-        if token and token.value and self._access.trusts(url):
+        if token and token.value and self._config.trusts(url):
             return [("token", token.value)]
         return []
 
     def withholds_token(self, url: str) -> bool:
         """Return whether the cluster has auth enabled, and this URL must not receive the token."""
-        return self.is_enabled and not self._access.trusts(url)
+        return self.is_enabled and not self._config.trusts(url)
 
     # ---- Interpreting a rejection ----
 
@@ -148,7 +148,7 @@ class Authenticator:
         if not self.has_user:
             return error
         is_about_credentials = has_kind(error, Kind.InvalidAuthToken, *AUTH_ERRORS)
-        if is_about_credentials and not self._access.trusts(error.endpoint):
+        if is_about_credentials and not self._config.trusts(error.endpoint):
             return untrusted_url_error(error.endpoint)
         if _rejects_certificate_user(error, used_token):
             return EtcdError(Kind.UserEmpty, error.message, error.code, error.endpoint)
@@ -248,7 +248,7 @@ class Authenticator:
             if self.token is not used_token:
                 return _Login(_Outcome.SUPERSEDED, {})
             errors: dict[str, MemberflowError] = {}
-            for url in filter(self._access.trusts, issuers.urls):
+            for url in filter(self._config.trusts, issuers.urls):
                 try:
                     token = self._request_token(url, cluster_id)
                 except MemberflowError as error:
@@ -265,9 +265,9 @@ class Authenticator:
 
     def _request_token(self, url: str, cluster_id: int) -> Token:
         """Send Authenticate to one endpoint. Raises WrongCluster if it is not in the cluster, unless that ID is 0."""
-        assert self._access.password_file
-        password = _read_password(self._access.password_file)
-        request = rpc_pb2.AuthenticateRequest(name=self._access.username, password=password)
+        assert self._config.password_file
+        password = _read_password(self._config.password_file)
+        request = rpc_pb2.AuthenticateRequest(name=self._config.username, password=password)
         connection = self._connections.get(url, AUTH_DEADLINE)
         try:
             response = connection.methods["Authenticate"](request, timeout=AUTH_DEADLINE, metadata=[REQUIRE_LEADER])

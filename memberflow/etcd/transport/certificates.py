@@ -38,9 +38,9 @@ class _UnusableFile(Exception):
     """The file cannot be used, for the reason in the message."""
 
 
-def inspect_credentials(access: ConnectionConfig) -> Credentials:
+def inspect_credentials(config: ConnectionConfig) -> Credentials:
     """Return a report on each of a cluster's files, and the risks in its configuration. Never raises."""
-    return Credentials(inspect_files(access), access_warnings(access))
+    return Credentials(inspect_files(config), access_warnings(config))
 
 
 def read_certificate(der: bytes) -> x509.Certificate | None:
@@ -73,21 +73,21 @@ def is_self_signed(certificate: x509.Certificate) -> bool:
     return _is_issued_by(certificate, certificate)
 
 
-def inspect_files(access: ConnectionConfig, now: datetime | None = None) -> tuple[FileReport, ...]:
+def inspect_files(config: ConnectionConfig, now: datetime | None = None) -> tuple[FileReport, ...]:
     """Return a report on each configured file, in the order ca, cert, key, password_file. Never raises."""
     now = now or datetime.now(UTC)
     inspectors: dict[str, tuple[Path | None, Callable[[Path], FileReport]]] = {
-        "ca": (access.ca, lambda path: _inspect_ca(path, now)),
-        "cert": (access.cert, lambda path: _inspect_cert(path, access.ca, now)),
-        "key": (access.key, lambda path: _inspect_key(path, access.cert)),
-        "password_file": (access.password_file, _inspect_password),
+        "ca": (config.ca, lambda path: _inspect_ca(path, now)),
+        "cert": (config.cert, lambda path: _inspect_cert(path, config.ca, now)),
+        "key": (config.key, lambda path: _inspect_key(path, config.cert)),
+        "password_file": (config.password_file, _inspect_password),
     }
     return tuple(_report(key, path, inspect) for key, (path, inspect) in inspectors.items() if path is not None)
 
 
-def access_warnings(access: ConnectionConfig) -> tuple[Reason, ...]:
+def access_warnings(config: ConnectionConfig) -> tuple[Reason, ...]:
     """Return the risks in a cluster's configuration that do not concern a particular file."""
-    if access.username is None or all(url.startswith("https://") for url in access.endpoints):
+    if config.username is None or all(url.startswith("https://") for url in config.endpoints):
         return ()
     message = "username is set without https, so the password and the auth token cross the network unencrypted"
     hint = "use https. Without TLS, credentials are sent only to `endpoints` and to the hosts in `allow.peer_urls`"

@@ -86,14 +86,14 @@ class Connection:
     certificate files.
     """
 
-    def __init__(self, url: str, access: ConnectionConfig) -> None:
+    def __init__(self, url: str, config: ConnectionConfig) -> None:
         try:
             host, port = host_and_port(url)
         except ValueError as error:
             raise EtcdError(Kind.Unreachable, str(error), endpoint=url) from None
         self.url = url
-        self._access = access
-        self._context = tls_context(access) if url.startswith("https://") else None
+        self._config = config
+        self._context = tls_context(config) if url.startswith("https://") else None
         #: The monotonic time at which the connection was created.
         self.created_at = time.monotonic()
         #: The monotonic time at which its last request started.
@@ -126,14 +126,14 @@ class Connection:
                 self.methods = self._open_channel(pinned=chain[0])
                 self.is_pinned = True
 
-        with_fallback(handshake, self._context, self._access)
+        with_fallback(handshake, self._context, self._config)
         self.is_verified = True
 
     def _open_channel(self, pinned: x509.Certificate | None) -> dict[str, Any]:
         """Create a channel, which connects on first use, and return its RPCs by name."""
         host, port = host_and_port(self.url)
-        access = self._access
-        files = {"ca_cert": access.ca, "cert_cert": access.cert, "cert_key": access.key} if self._context else {}
+        config = self._config
+        files = {"ca_cert": config.ca, "cert_cert": config.cert, "cert_key": config.key} if self._context else {}
         options: list[tuple[str, int | str]] = [*_OPTIONS]
         # Despite its name, this option is the timeout for connecting, which takes two round trips, or three with TLS.
         options.append(("grpc.min_reconnect_backoff_ms", 1500 if self._context else 1000))
@@ -158,7 +158,7 @@ def _methods_by_name(channel: grpc.Channel) -> dict[str, Any]:
     return methods
 
 
-def with_fallback(request: Callable[[ssl.SSLContext], T], context: ssl.SSLContext, access: ConnectionConfig) -> T:
+def with_fallback(request: Callable[[ssl.SSLContext], T], context: ssl.SSLContext, config: ConnectionConfig) -> T:
     """
     Run `request` with `context`, and again with a `FallbackContext` if OpenSSL rejects the server's certificate.
 
@@ -167,15 +167,15 @@ def with_fallback(request: Callable[[ssl.SSLContext], T], context: ssl.SSLContex
     try:
         return request(context)
     except ssl.SSLCertVerificationError as error:
-        fallback = FallbackContext.trusting(read_authorities(access.ca))
-        _configure_client(fallback, access)
+        fallback = FallbackContext.trusting(read_authorities(config.ca))
+        _configure_client(fallback, config)
         try:
             return request(fallback)
         except ssl.SSLCertVerificationError:
             raise error from None
 
 
-def verified_get(url: str, path: str, access: ConnectionConfig, timeout: float) -> Response:
+def verified_get(url: str, path: str, config: ConnectionConfig, timeout: float) -> Response:
     """Like `http_get`, but with a cluster's TLS settings if the URL uses https. Also raises InvalidConfiguration."""
     if not url.startswith("https://"):
         return http_get(url, path, None, timeout)
@@ -184,7 +184,7 @@ def verified_get(url: str, path: str, access: ConnectionConfig, timeout: float) 
     def get(context: ssl.SSLContext) -> Response:
         return http_get(url, path, context, deadline - time.monotonic())
 
-    return with_fallback(get, tls_context(access), access)
+    return with_fallback(get, tls_context(config), config)
 
 
 def http_get(url: str, path: str, context: ssl.SSLContext | None, timeout: float) -> Response:
@@ -249,34 +249,34 @@ def host_and_port(url: str) -> tuple[str, int]:
     return host, parts.port
 
 
-def tls_context(access: ConnectionConfig) -> ssl.SSLContext:
+def tls_context(config: ConnectionConfig) -> ssl.SSLContext:
     """Build a TLS context from a cluster's files. Raises InvalidConfiguration, naming the unusable file."""
     try:
-        context = ssl.create_default_context(cafile=access.ca)
+        context = ssl.create_default_context(cafile=config.ca)
     except (OSError, ValueError) as error:
-        raise InvalidConfiguration(f"cannot load ca {access.ca}: {describe_error(error)}") from error
+        raise InvalidConfiguration(f"cannot load ca {config.ca}: {describe_error(error)}") from error
     # Verify as etcd's own clients do, whatever this Python's defaults are (3.13 adds VERIFY_X509_STRICT). Go does not
     # enforce RFC 5280's profile, trusts an intermediate CA without its root, and rejects a host name in the CN.
     context.verify_flags = ssl.VERIFY_X509_TRUSTED_FIRST | ssl.VERIFY_X509_PARTIAL_CHAIN
     context.hostname_checks_common_name = False
-    _configure_client(context, access)
+    _configure_client(context, config)
     return context
 
 
-def _configure_client(context: ssl.SSLContext, access: ConnectionConfig) -> None:
+def _configure_client(context: ssl.SSLContext, config: ConnectionConfig) -> None:
     """Set the cipher suites, and load the client certificate. Raises InvalidConfiguration."""
 
     def refuse_passphrase() -> NoReturn:
         """Keep OpenSSL from prompting on the worker's terminal."""
-        raise InvalidConfiguration(f"key {access.key} {ENCRYPTED_KEY}")
+        raise InvalidConfiguration(f"key {config.key} {ENCRYPTED_KEY}")
 
     context.set_ciphers(_CIPHERS)
-    if access.cert:
+    if config.cert:
         try:
-            context.load_cert_chain(access.cert, access.key, refuse_passphrase)
+            context.load_cert_chain(config.cert, config.key, refuse_passphrase)
         except (OSError, ValueError) as error:
             raise InvalidConfiguration(
-                f"cannot load cert {access.cert} with key {access.key}: {describe_error(error)}"
+                f"cannot load cert {config.cert} with key {config.key}: {describe_error(error)}"
             ) from error
 
 

@@ -22,8 +22,8 @@ class ConnectionPool:
     once, one of the updates is lost, and the next request or failure repeats it.
     """
 
-    def __init__(self, access: ConnectionConfig) -> None:
-        self._access = access
+    def __init__(self, config: ConnectionConfig) -> None:
+        self._config = config
         self._connections: dict[str, Connection] = {}
 
     def __len__(self) -> int:
@@ -37,13 +37,13 @@ class ConnectionPool:
         """
         connection = self._connections.get(url)
         if connection is None or _is_idle(connection):
-            connection = Connection(url, self._access)
+            connection = Connection(url, self._config)
             in_use = {other.url: other for other in self._connections.values() if not _is_idle(other)}
             self._connections = {**in_use, url: connection}
         connection.last_used = time.monotonic()
         if connection.is_verified:
             return connection
-        if error := check_certificate(connection, self._access, timeout):
+        if error := check_certificate(connection, self._config, timeout):
             raise error
         return connection
 

@@ -70,7 +70,7 @@ _AUTO_TLS = (
 )
 
 
-def check_certificate(connection: Connection, access: ConnectionConfig, timeout: float) -> MemberflowError | None:
+def check_certificate(connection: Connection, config: ConnectionConfig, timeout: float) -> MemberflowError | None:
     """
     Verify an endpoint's certificate. Return the error, or None if it is valid or the endpoint does not use TLS.
 
@@ -84,17 +84,17 @@ def check_certificate(connection: Connection, access: ConnectionConfig, timeout:
     except TimeoutError:
         return ConnectTimeout("connection timed out", endpoint=connection.url)
     except OSError as error:
-        if cause := _tls_cause(connection.url, access, error, timeout):
+        if cause := _tls_cause(connection.url, config, error, timeout):
             return ConnectionRejected(Kind.Unreachable, cause, endpoint=connection.url)
         return EtcdError(Kind.Unreachable, describe_error(error), endpoint=connection.url)
     return None
 
 
-def diagnose(error: EtcdError, access: ConnectionConfig, timeout: float) -> EtcdError:
+def diagnose(error: EtcdError, config: ConnectionConfig, timeout: float) -> EtcdError:
     """Return `error` with its root cause as the message, or unchanged if none is found within `timeout` seconds."""
     url = error.endpoint
     try:
-        cause = _endpoint_cause(url, access, timeout)
+        cause = _endpoint_cause(url, config, timeout)
     except InvalidConfiguration as config_error:
         cause = str(config_error)
     return ConnectionRejected(error.kind, cause, error.code, url) if cause else error
@@ -107,27 +107,27 @@ def needs_diagnosis(result: object) -> TypeGuard[EtcdError]:
     return bool(result.code) and not any(fragment in result.message for fragment in _SELF_EXPLANATORY)
 
 
-def _endpoint_cause(url: str, access: ConnectionConfig, timeout: float) -> str | None:
+def _endpoint_cause(url: str, config: ConnectionConfig, timeout: float) -> str | None:
     deadline = time.monotonic() + timeout
     try:
-        if b"HTTPS server" in verified_get(url, "/version", access, timeout).body:
+        if b"HTTPS server" in verified_get(url, "/version", config, timeout).body:
             return _plaintext_cause(url, deadline - time.monotonic()) or _EXPECTS_TLS
-        headers = verified_get(url, "/members", access, deadline - time.monotonic()).headers
+        headers = verified_get(url, "/members", config, deadline - time.monotonic()).headers
     except OSError as error:
-        return _tls_cause(url, access, error, deadline - time.monotonic())
+        return _tls_cause(url, config, error, deadline - time.monotonic())
     if "X-Etcd-Cluster-ID" in headers:
         return f"this is a peer URL; {_USE_CLIENT_URL}"
     if url.startswith("http://"):
         return None
-    return _key_cause(url, deadline - time.monotonic()) if access.ca else _NO_CA
+    return _key_cause(url, deadline - time.monotonic()) if config.ca else _NO_CA
 
 
-def _tls_cause(url: str, access: ConnectionConfig, error: Exception, timeout: float) -> str | None:
+def _tls_cause(url: str, config: ConnectionConfig, error: Exception, timeout: float) -> str | None:
     """Explain why a TLS or HTTP probe failed. Return None if there is nothing to add to `error`."""
     if url.startswith("http://"):
         return None if isinstance(error, TimeoutError) else _plaintext_cause(url, timeout)
     if isinstance(error, ssl.SSLCertVerificationError):
-        cause = _certificate_cause(url, access, error, timeout)
+        cause = _certificate_cause(url, config, error, timeout)
         peer_port_cause = _peer_port_cause(url)
         return f"{peer_port_cause}. Otherwise, {cause}" if peer_port_cause else cause
     is_alert_from_server = isinstance(error, ssl.SSLError) and "ALERT" in (error.reason or "")
@@ -138,7 +138,7 @@ def _tls_cause(url: str, access: ConnectionConfig, error: Exception, timeout: fl
         return f"the TLS handshake failed ({describe_error(error)})"
     if isinstance(error, (ssl.SSLError, ConnectionError)) and not isinstance(error, ConnectionRefusedError):
         # A member that requires a client certificate may close the connection before its alert is read.
-        return _peer_port_cause(url) or _client_cause(access, error)
+        return _peer_port_cause(url) or _client_cause(config, error)
     return None
 
 
@@ -163,20 +163,20 @@ def _is_auto_tls(certificate: x509.Certificate) -> bool:
     return certificate.subject.rfc4514_string() == "O=etcd" and is_self_signed(certificate)
 
 
-def _certificate_cause(url: str, access: ConnectionConfig, error: ssl.SSLCertVerificationError, timeout: float) -> str:
+def _certificate_cause(url: str, config: ConnectionConfig, error: ssl.SSLCertVerificationError, timeout: float) -> str:
     """Explain a failed verification from the certificate itself, because OpenSSL's reason may be one of its limits."""
-    chain = _peek_chain(url, timeout, access)
+    chain = _peek_chain(url, timeout, config)
     if not chain:
         return f"the server certificate failed verification ({describe_error(error)})"
     presented = chain[0]
     if _is_auto_tls(presented):
         return _AUTO_TLS
-    if access.ca is None:
+    if config.ca is None:
         return _NO_CA
-    authorities = read_authorities(access.ca)
+    authorities = read_authorities(config.ca)
     issuers = [authority for authority in authorities if is_signed_by(chain, authority)]
     if not issuers:
-        return f"the server certificate was issued by {format_name(presented.issuer)}, not by the CA in {access.ca}"
+        return f"the server certificate was issued by {format_name(presented.issuer)}, not by the CA in {config.ca}"
     host = urlsplit(url).hostname or ""
     subject = format_name(presented.subject)
     if matching_name(presented, host) is None:
@@ -187,7 +187,7 @@ def _certificate_cause(url: str, access: ConnectionConfig, error: ssl.SSLCertVer
         return f"the server certificate {subject} expired on {presented.not_valid_after_utc:%Y-%m-%d}"
     issuer = max(issuers, key=lambda authority: authority.not_valid_after_utc)
     if issuer.not_valid_after_utc <= datetime.now(UTC):
-        return f"the CA {format_name(issuer.subject)} in {access.ca} expired on {issuer.not_valid_after_utc:%Y-%m-%d}"
+        return f"the CA {format_name(issuer.subject)} in {config.ca} expired on {issuer.not_valid_after_utc:%Y-%m-%d}"
     if cause := _key_usage_cause(presented):
         return cause
     cause = describe_error(error)
@@ -222,15 +222,15 @@ def _key_usage_cause(certificate: x509.Certificate) -> str | None:
     )
 
 
-def _client_cause(access: ConnectionConfig, error: Exception) -> str:
+def _client_cause(config: ConnectionConfig, error: Exception) -> str:
     """Explain a handshake that the server rejected. The cause is nearly always the client certificate."""
-    if access.cert is None:
+    if config.cert is None:
         return "the server requires a client certificate; set cert and key for this cluster in the clusters file"
-    reports = [report for report in inspect_files(access) if report.key in ("cert", "key")]
+    reports = [report for report in inspect_files(config) if report.key in ("cert", "key")]
     problems = [f"{report.path}: {report.problem}" for report in reports if report.problem]
     if not problems:
-        mismatch = issuer_mismatch(access.cert, access.ca)
-        problems = [f"{access.cert}: {mismatch}"] if mismatch else []
+        mismatch = issuer_mismatch(config.cert, config.ca)
+        problems = [f"{config.cert}: {mismatch}"] if mismatch else []
     if not problems and not isinstance(error, ssl.SSLError):
         # A peer port drops a client whose certificate does not name its address (`checkCertSAN` in listener_tls.go).
         return (
@@ -240,19 +240,19 @@ def _client_cause(access: ConnectionConfig, error: Exception) -> str:
     return f"the server rejected the client certificate ({'; '.join(problems) or describe_error(error)})"
 
 
-def peek_certificate(url: str, timeout: float, access: ConnectionConfig | None = None) -> x509.Certificate | None:
+def peek_certificate(url: str, timeout: float, config: ConnectionConfig | None = None) -> x509.Certificate | None:
     """
     Return the certificate that an endpoint presents, without verifying it, or None if the handshake fails.
 
     No application data is sent, and the result must not be trusted. A port that requires a client certificate logs a
-    "rejected connection" warning, unless `access` has one.
+    "rejected connection" warning, unless `config` has one.
     """
-    return next(iter(_peek_chain(url, timeout, access)), None)
+    return next(iter(_peek_chain(url, timeout, config)), None)
 
 
-def _peek_chain(url: str, timeout: float, access: ConnectionConfig | None) -> list[x509.Certificate]:
+def _peek_chain(url: str, timeout: float, config: ConnectionConfig | None) -> list[x509.Certificate]:
     try:
-        context = tls_context(access) if access else ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        context = tls_context(config) if config else ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         context.check_hostname = False
         context.verify_mode = ssl.CERT_NONE
         return fetch_certificates(url, context, timeout)

@@ -61,10 +61,10 @@ class _Call(NamedTuple):
 class RpcClient:
     """Sends the requests of one cluster. `connections` and `auth` hold all of its state. Thread-safe."""
 
-    def __init__(self, access: ConnectionConfig) -> None:
-        self._access = access
-        self.connections = ConnectionPool(access)
-        self.auth = Authenticator(access, self.connections)
+    def __init__(self, config: ConnectionConfig) -> None:
+        self._config = config
+        self.connections = ConnectionPool(config)
+        self.auth = Authenticator(config, self.connections)
 
     # ---- Reads ----
 
@@ -175,7 +175,7 @@ class RpcClient:
         timeout = min(DIAGNOSIS_DEADLINE, deadline - time.monotonic())
         if not unexplained or timeout <= 0:
             return {}
-        diagnosed = _map_in_threads(lambda error: diagnose(error, self._access, timeout), unexplained)
+        diagnosed = _map_in_threads(lambda error: diagnose(error, self._config, timeout), unexplained)
         return {error.endpoint: error for error in diagnosed}
 
     def page(self, url: str, path: str, timeout: float) -> Page:
