@@ -82,7 +82,8 @@ class MemberEnvWriter:
         try:
             member_env = await read_member_env(client, change)
             is_own_learner = not self.is_attached and change.view is not None and "add" in change.view.attempts
-            if member_env and not (change.end or is_own_learner or self.files[name].exists()):
+            may_have_lost_log = not change.end and not is_own_learner
+            if member_env and may_have_lost_log and not self.files[name].exists():
                 await check_member_env(client, read_settings(), change)
         except CommandError as error:
             if error.exit_code == UNAVAILABLE:
