@@ -78,7 +78,7 @@ async def test_watch_names_the_changes_that_are_still_running(capsys, monkeypatc
 
 async def test_failed_check_of_doctor_is_explained(capsys, monkeypatch):
     async def run_checks():
-        yield doctor.CheckResult("cluster prod", REFUSAL.message, "fail", REFUSAL.hint, REFUSAL.code, FAILED)
+        yield doctor.DoctorCheck("cluster prod", REFUSAL.message, "fail", REFUSAL.hint, REFUSAL.code, FAILED)
 
     monkeypatch.setattr(doctor, "_run_checks", run_checks)
     assert await doctor._doctor(verbose=False) == FAILED

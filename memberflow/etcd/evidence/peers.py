@@ -22,7 +22,7 @@ from memberflow.threads import in_background
 RESOLVE_TIMEOUT = 3.0
 
 
-def read_cluster_id(peer_urls: Collection[str], ca: Path | None) -> str:
+def fetch_cluster_id(peer_urls: Collection[str], ca: Path | None) -> str:
     """Return the cluster ID from the first of these peer URLs that responds. Raises EtcdError if none does."""
     deadline = time.monotonic() + PAGE_TIMEOUT
     without_client_certificate = ConnectionConfig((), ca)
