@@ -66,7 +66,8 @@ def test_runbook_commands_succeed_in_order(host, harness, webhook):
     result = host.run("sh", "-exc", script, cwd=host.directory, timeout=TIMEOUT, PATH=path)
     assert result.code == 0, result
     assert host.voters(cluster) == {"etcd-1", "etcd-2", "etcd-4"}
-    assert ['"replaced"' in text for text in webhook_bodies] == [True]
+    assert len(webhook_bodies) == 1
+    assert '"replaced"' in webhook_bodies[0]
 
 
 @pytest.mark.timeout(2 * TIMEOUT)

@@ -81,7 +81,9 @@ def test_peer_certificate_is_read_hourly_and_before_a_warning(secure, monkeypatc
             return [line for line in log.read_text()[offset:].splitlines() if "rejected connection" in line]
 
         eventually(lambda: len(lines()) >= count, "etcd to log the handshake")
-        assert ["on peer endpoint" in line for line in lines()] == [True] * count
+        assert len(lines()) == count
+        for line in lines():
+            assert "on peer endpoint" in line
 
     for _ in range(5):
         assert etcd.expiring_certificates() == ()

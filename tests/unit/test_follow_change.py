@@ -78,7 +78,8 @@ def test_unknown_workflow_status_counts_as_open(number, expected):
 
 def test_long_wait_is_polled_at_most_once_per_two_seconds():
     """The limit is on requests, however many each poll takes. Polling is faster at first, for interactive use."""
-    assert [requests / poll_interval(300, requests) <= 0.5 for requests in (1, 2, 7)] == [True] * 3
+    for requests in (1, 2, 7):
+        assert requests / poll_interval(300, requests) <= 0.5
     assert poll_interval(1, 2) < 0.5
 
 
