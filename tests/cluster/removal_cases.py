@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from memberflow.local.etcd_cluster import LocalMember
+from support.checks.postconditions import within
 from support.checks.write_load import WriteLoad
 from support.faults.join_faults import Prepare, no_fault
 from support.harness.core import Cluster, Harness, assert_exits_cleanly, follower
@@ -27,10 +28,6 @@ class RemovalCase:
     removes: tuple[int, int] = ONCE
     moves: tuple[int, int] = (0, 0)
     first_request_fails: bool = False  # the first MemberRemove must not succeed
-
-
-def within(count: int, expected: tuple[int, int]) -> bool:
-    return expected[0] <= count <= expected[1]
 
 
 def run_removal_case(harness: Harness, case: RemovalCase) -> None:

@@ -58,3 +58,9 @@ def no_overlap(requests: Iterable[RecordedRequest]) -> bool:
     members = [member for member, _ in groupby(ids.get(request.subject, request.subject) for request in ordered)]
     sequential = all(earlier.ended is not None and earlier.ended <= later.at for earlier, later in pairwise(ordered))
     return sequential and len(set(members)) == len(members)
+
+
+def within(count: int, expected: int | tuple[int, int]) -> bool:
+    """Return whether `count` is the expected number, or in the expected range, which includes both ends."""
+    minimum, maximum = expected if isinstance(expected, tuple) else (expected, expected)
+    return minimum <= count <= maximum
