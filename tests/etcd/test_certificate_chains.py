@@ -5,7 +5,6 @@ from __future__ import annotations
 import socket
 import ssl
 import subprocess
-import time
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from ipaddress import ip_address, ip_network
@@ -21,7 +20,6 @@ from stub_members import client, try_check_status
 
 from memberflow.etcd.transport.certificates import is_rejected_as_expired
 from memberflow.etcd.transport.connection import verified_get
-from memberflow.etcd.transport.connection_pool import MIN_CONNECTION_AGE
 from memberflow.etcd.transport.verification import matching_name
 from memberflow.membership.etcd import ConnectionConfig
 from memberflow.membership.reasons.errors import ClusterUnreachable
@@ -235,7 +233,6 @@ def test_pinned_certificate_can_be_replaced(member):
         member.kill()
         write(member.directory / "server.crt", issue("server", ROOT, HOST, names_issuer="by serial number"))
         member.start()
-        time.sleep(MIN_CONNECTION_AGE)
         eventually(lambda: etcd.any_responds([member.client_url]), "a response with the new certificate", 20)
         assert etcd.check_status().progress
 
