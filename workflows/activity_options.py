@@ -7,7 +7,7 @@ from datetime import timedelta
 from temporalio import workflow
 from temporalio.common import Priority, RetryPolicy
 
-from memberflow.payloads.lock import MUTATION_DEADLINE
+from memberflow.payloads.lock import MUTATION_TIMEOUT
 from memberflow.payloads.queues import MUTATION_PRIORITY
 
 _FOREVER = timedelta(days=3650)
@@ -29,7 +29,7 @@ WAIT = workflow.ActivityConfig(
 #: A mutation has a single attempt, because only `reconcile` may retry it. The timeout includes the status check that
 #: follows the request.
 MUTATION = workflow.ActivityConfig(
-    start_to_close_timeout=timedelta(seconds=MUTATION_DEADLINE + 20),
+    start_to_close_timeout=timedelta(seconds=MUTATION_TIMEOUT + 20),
     heartbeat_timeout=timedelta(seconds=10),
     retry_policy=RetryPolicy(maximum_attempts=1),
     priority=Priority(priority_key=MUTATION_PRIORITY),

@@ -5,11 +5,11 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 #: A mutation activity sends its request within this many seconds, or not at all.
-SEND_DEADLINE = 8.0
-#: The deadline of that request, in seconds.
-REQUEST_DEADLINE = 10.0
+SEND_TIMEOUT = 8.0
+#: The timeout of that request, in seconds.
+MUTATION_RPC_TIMEOUT = 10.0
 #: This many seconds after a change is terminated, none of its mutations can reach etcd anymore.
-MUTATION_DEADLINE = SEND_DEADLINE + REQUEST_DEADLINE
+MUTATION_TIMEOUT = SEND_TIMEOUT + MUTATION_RPC_TIMEOUT
 
 
 @dataclass(frozen=True)

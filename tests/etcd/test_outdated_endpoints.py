@@ -54,7 +54,7 @@ def test_check_does_not_wait_for_outdated_endpoint_once_the_worker_has_seen_the_
 
     voter, gone = servers(member(0xA)), servers(StubMember(hang_if_gone))
     monkeypatch.setattr(status_check, "REQUEST_TIMEOUT", 30)
-    monkeypatch.setattr(status_check, "STATUS_CHECK_DEADLINE", 60)
+    monkeypatch.setattr(status_check, "STATUS_CHECK_TIMEOUT", 60)
     etcd = EtcdClient(ConnectionConfig((gone.url, voter.url)))
     if checked_by == "the same client":
         etcd.check_status()

@@ -41,7 +41,7 @@ from memberflow.membership.reasons.etcd_errors import EtcdError, Kind, has_kind,
 from memberflow.threads import in_background
 
 # A check usually takes milliseconds. Unresponsive voters add one request timeout, and an unresponsive learner another.
-STATUS_CHECK_DEADLINE = 5.0
+STATUS_CHECK_TIMEOUT = 5.0
 # However many URLs are already known, a check may query this many more that the member lists reveal.
 _MIN_DISCOVERED_URLS = 8
 
@@ -183,7 +183,7 @@ class StatusCheck:
         self._scheduler = scheduler
         self._scope = scope
         self._select_cluster = select_cluster
-        self._deadline = scheduler.now() + STATUS_CHECK_DEADLINE
+        self._deadline = scheduler.now() + STATUS_CHECK_TIMEOUT
         #: 0 until the first responses have arrived.
         self._cluster_id = 0
         #: The Status response or the error of each URL.

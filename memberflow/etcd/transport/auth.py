@@ -29,7 +29,7 @@ from memberflow.membership.reasons.etcd_errors import AUTH_ERRORS, EtcdError, Ki
 from memberflow.membership.rules.identity import wrong_cluster_error
 
 # The timeout in seconds for an Authenticate request, and for the certificate check before it.
-AUTH_DEADLINE = 2.0
+AUTH_TIMEOUT = 2.0
 # A token younger than this many seconds may not have been replicated to every member yet, so a rejection does not
 # cause its renewal.
 TOKEN_MIN_AGE = 2.0
@@ -268,9 +268,9 @@ class Authenticator:
         assert self._config.password_file
         password = _read_password(self._config.password_file)
         request = rpc_pb2.AuthenticateRequest(name=self._config.username, password=password)
-        connection = self._connections.get(url, AUTH_DEADLINE)
+        connection = self._connections.get(url, AUTH_TIMEOUT)
         try:
-            response = connection.methods["Authenticate"](request, timeout=AUTH_DEADLINE, metadata=[REQUIRE_LEADER])
+            response = connection.methods["Authenticate"](request, timeout=AUTH_TIMEOUT, metadata=[REQUIRE_LEADER])
         except grpc.RpcError as error:
             etcd_error = from_rpc(error, url)
             if etcd_error.kind is Kind.AuthNotEnabled:

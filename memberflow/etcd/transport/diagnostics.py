@@ -47,7 +47,7 @@ from memberflow.membership.reasons.etcd_errors import EtcdError, Kind, has_kind
 _SUPPORTED_KEY_TYPES = ("secp256r1", "secp384r1", "RSA")
 
 # The time limit for one diagnosis, in seconds.
-DIAGNOSIS_DEADLINE = 1.5
+DIAGNOSIS_TIMEOUT = 1.5
 
 # Fragments of gRPC messages that already state the cause.
 _SELF_EXPLANATORY = (

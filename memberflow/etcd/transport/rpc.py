@@ -12,7 +12,7 @@ import grpc
 from memberflow.etcd.transport.auth import Authenticator, Issuers, Token, asks_for_token, untrusted_url_error
 from memberflow.etcd.transport.connection import MAX_ROUND_TRIP, REQUIRE_LEADER, Connection, accepts_connections
 from memberflow.etcd.transport.connection_pool import ConnectionPool
-from memberflow.etcd.transport.diagnostics import DIAGNOSIS_DEADLINE, diagnose, needs_diagnosis
+from memberflow.etcd.transport.diagnostics import DIAGNOSIS_TIMEOUT, diagnose, needs_diagnosis
 from memberflow.etcd.transport.errors import Responses, from_rpc, is_timeout
 from memberflow.membership.etcd import ConnectionConfig
 from memberflow.membership.reasons.errors import MemberflowError
@@ -172,7 +172,7 @@ class RpcClient:
     def _diagnose_failures(self, responses: Responses, deadline: float) -> Responses:
         """Return an error with the root cause for each connection failure that gRPC does not explain."""
         unexplained = [result for result in responses.values() if needs_diagnosis(result)]
-        timeout = min(DIAGNOSIS_DEADLINE, deadline - time.monotonic())
+        timeout = min(DIAGNOSIS_TIMEOUT, deadline - time.monotonic())
         if not unexplained or timeout <= 0:
             return {}
         diagnosed = _map_in_threads(lambda error: diagnose(error, self._config, timeout), unexplained)
