@@ -21,7 +21,7 @@ from memberflow.local.processes import ChildProcess, clean_environment
 from memberflow.settings import cache_dir
 from support.harness.command import eventually
 from support.harness.dev_server import temporal_cli
-from support.harness.etcd_tools import skip_unavailable
+from support.harness.etcd_tools import GO_BUILD, skip_unavailable
 from support.repository import ROOT
 
 SECTION = (ROOT / "docs" / "deploy.md").read_text().partition("\n## Temporal on PostgreSQL\n")[2].partition("\n## ")[0]
@@ -40,19 +40,19 @@ def release() -> Path:
     """
     Return the release archive that the docs download, built from its Go module and cached.
 
-    The build takes ten minutes on two cores.
+    The build takes several minutes on two cores.
     """
     archive = cache_dir() / f"temporal-{VERSION}.tar.gz"
     if archive.exists():
         return archive
-    env = {**os.environ, "CGO_ENABLED": "0"}
+    env = dict(os.environ)
     module = json.loads(run("go", "mod", "download", "-json", f"go.temporal.io/server@v{VERSION}", env=env).stdout)
     assert module["Sum"] == SUM
     archive.parent.mkdir(parents=True, exist_ok=True)
     with tempfile.TemporaryDirectory(dir=archive.parent) as folder:
         with tarfile.open(f"{folder}/archive", "w:gz") as tar:
             for name, package in PROGRAMS.items():
-                build = ("go", "build", "-tags=disable_grpc_modules", "-ldflags=-s -w", "-o", f"{folder}/{name}")
+                build = (*GO_BUILD, "-tags=disable_grpc_modules", "-ldflags=-s -w", "-o", f"{folder}/{name}")
                 built = run(*build, package, env=env, cwd=Path(module["Dir"]), timeout=BUILD_TIMEOUT)
                 assert built.code == 0, built
                 tar.add(f"{folder}/{name}", name)

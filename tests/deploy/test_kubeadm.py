@@ -21,7 +21,7 @@ from memberflow.local.processes import ChildProcess
 from memberflow.settings import cache_dir
 from support.harness.command import eventually
 from support.harness.core import Harness
-from support.harness.etcd_tools import GO_MODULES
+from support.harness.etcd_tools import GO_BUILD, GO_MODULES
 from support.repository import ROOT
 
 # The first run builds kubeadm, which takes about ten minutes on one core.
@@ -72,8 +72,8 @@ def kubeadm():
         major, minor, _ = VERSION.split(".")
         version_info = {"gitVersion": f"v{VERSION}", "gitMajor": major, "gitMinor": minor}
         flags = " ".join(f"-X k8s.io/component-base/version.{key}={value}" for key, value in version_info.items())
-        command = ("go", "build", "-trimpath", f"-ldflags=-s -w {flags}", "-o", binary, ".")
-        env = {**os.environ, "CGO_ENABLED": "0"}
+        command = (*GO_BUILD, f"-ldflags=-s -w {flags}", "-o", binary, ".")
+        env = dict(os.environ)
         result = run(*command, env=env, cwd=GO_MODULES / "kubeadm", timeout=2 * BUILD_TIMEOUT)
         assert result.code == 0, result
     return binary

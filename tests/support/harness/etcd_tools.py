@@ -15,6 +15,9 @@ from memberflow.settings import cache_dir
 
 #: Contains one directory per Go module that is built for the tests.
 GO_MODULES = Path(__file__).parent / "go"
+#: Without inlining and debug information, and with fewer garbage collections in the compiler, a build takes a third
+#: less time. All builds use the same flags, so that they share Go's cache.
+GO_BUILD = ("env", "CGO_ENABLED=0", "GOGC=400", "go", "build", "-trimpath", "-gcflags=all=-l -dwarf=false")
 
 
 def skip_unavailable(reason: str) -> NoReturn:
@@ -42,8 +45,7 @@ class _ModuleWithGoCaches(GoModule):
         if not shutil.which("go"):
             skip_unavailable(f"install Go, which builds {name} {self.version} for the tests")
         report(f"Building {name} {self.version} from its Go module")
-        command = ["go", "build", "-trimpath", "-ldflags=-s -w", "-o", target, "."]
-        subprocess.run(command, cwd=self.directory, env={**os.environ, "CGO_ENABLED": "0"}, check=True)
+        subprocess.run([*GO_BUILD, "-ldflags=-s -w", "-o", target, "."], cwd=self.directory, check=True)
 
 
 def build_once(name: str, version: str, module: Path) -> Path:
