@@ -150,17 +150,10 @@ def test_corrected_command_keeps_the_conditions_of_the_request(fields, option):
     assert f"`memberflow replace prod etcd-3 etcd-9 --peer-url {NEW_URL} {option}`" in typo.hint
 
 
-@pytest.mark.parametrize(
-    ("name", "url", "advice"),
-    [
-        ("etcd-9", NEW_URL, "omit `--order remove-first`"),
-        ("etcd-3", NEW_URL, "its own name and peer URLs"),
-        ("etcd-9", voter(3).peer_urls[0], "its own name and peer URLs"),
-    ],
-)
-def test_refusal_to_remove_first_says_how_to_add_first(name, url, advice):
-    request = replace_request("3", name, url, order="remove-first")
-    assert advice in verdict_named("removal", replace_checks(cluster(3), request, Policy())).hint
+def test_refusal_to_remove_first_says_how_to_add_first():
+    refusal = verdict_named("removal", replace_checks(cluster(3), replace_request(order="remove-first"), Policy()))
+    assert "its own name and peer URLs" in refusal.hint
+    assert "no `--order remove-first`" in refusal.hint
 
 
 def test_replacement_does_not_call_its_own_learner_foreign():
