@@ -11,7 +11,7 @@ from memberflow.membership.config.allow import Allow
 from memberflow.membership.config.policy import Policy
 from memberflow.membership.model.requested_change import RequestedChange
 from memberflow.membership.model.verdicts import Refuse
-from memberflow.membership.preflight.facts import OtherChanges
+from memberflow.membership.preflight.facts import OpenRemoval, OtherChanges
 from memberflow.membership.reasons.codes import Code
 from memberflow.membership.reasons.failures import Failure
 from memberflow.membership.rules.identity import refuse_changed_id
@@ -32,7 +32,12 @@ SITUATIONS = [
     (Failure.MEMBER_NOT_FOUND, cluster(2), REMOVE, {}),
     (Code.ENDPOINTS_OUTDATED, cluster(5), REMOVE, {"endpoints": voter(3).client_urls}),
     (Failure.BEING_JOINED, cluster(), JOIN, {"other_changes": OtherChanges(adding_same_name_at=("http://other:1",))}),
-    (Failure.BEING_REMOVED, JOINED, JOIN, {"other_changes": OtherChanges(removing_new_member=("a removal", "etcd-9"))}),
+    (
+        Failure.BEING_REMOVED,
+        JOINED,
+        JOIN,
+        {"other_changes": OtherChanges(removing_new_member=OpenRemoval("a removal", "etcd-9"))},
+    ),
     (Failure.AMBIGUOUS_MEMBER, cluster(5), replace(REPLACE, peer_urls=voter(3).peer_urls), {}),
     ("PermissionDenied", cluster(), JOIN, {"access_refusal": Refuse("denied", code="PermissionDenied")}),
     (Code.VOTER_DOWN, cluster(5, down=("5",)), JOIN, {}),
