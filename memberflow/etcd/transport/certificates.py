@@ -40,7 +40,7 @@ class _UnusableFile(Exception):
 
 def inspect_credentials(config: ConnectionConfig) -> Credentials:
     """Return a report on each of a cluster's files, and the risks in its configuration. Never raises."""
-    return Credentials(inspect_files(config), access_warnings(config))
+    return Credentials(inspect_files(config), connection_warnings(config))
 
 
 def read_certificate(der: bytes) -> x509.Certificate | None:
@@ -85,7 +85,7 @@ def inspect_files(config: ConnectionConfig, now: datetime | None = None) -> tupl
     return tuple(_report(key, path, inspect) for key, (path, inspect) in inspectors.items() if path is not None)
 
 
-def access_warnings(config: ConnectionConfig) -> tuple[Reason, ...]:
+def connection_warnings(config: ConnectionConfig) -> tuple[Reason, ...]:
     """Return the risks in a cluster's configuration that do not concern a particular file."""
     if config.username is None or all(url.startswith("https://") for url in config.endpoints):
         return ()
