@@ -129,14 +129,18 @@ def test_executable_deletes_unpacked_old_versions(dist, fresh_env, tmp_path):
         directory.mkdir(parents=True)
         shutil.copy("/bin/sleep", directory)
     program = shutil.copy(only_match(dist, "*.pyz"), tmp_path / "memberflow")
-    existence = []
+    env = {**fresh_env, "SHIV_ROOT": str(tmp_path)}
     with subprocess.Popen([in_use / "sleep", "1000"]) as process:
-        for _ in ("while in use", "after the process has exited"):
-            assert run(program, "--version", env={**fresh_env, "SHIV_ROOT": str(tmp_path)}).code == 0
-            existence.append((old.exists(), in_use.exists()))
+        try:
+            assert run(program, "--version", env=env).code == 0
+            assert not old.exists()
+            assert in_use.exists()
+        finally:
             process.kill()
-            process.wait()
-    assert existence == [(False, True), (False, False)]
+
+    assert run(program, "--version", env=env).code == 0
+    assert not old.exists()
+    assert not in_use.exists()
 
 
 @pytest.mark.timeout(TIMEOUT)
