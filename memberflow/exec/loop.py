@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import re
 import time
 from collections.abc import Callable, Coroutine
 from dataclasses import replace
@@ -41,6 +42,8 @@ _MIN_INTERVAL = 0.5
 _MAX_INTERVAL = 10.0
 # The message of such a wait changes only when it is about something else.
 _STABLE_MESSAGES = (Code.QUEUED, Code.REPLACEMENT_PENDING)
+# Temporal errors that differ only in these, such as a port or a request ID, count as the same.
+_WORDS_WITH_DIGITS = re.compile(r"[\w-]*\d[\w-]*")
 _NOT_CHECKED = Reason("the cluster has not been checked yet", code=Code.CHECKING_STATUS)
 
 
@@ -100,6 +103,8 @@ class Boot:
         self._clock = clock
         self._last_wait = ""
         self._waiting_since = clock()
+        #: The causes of the current wait that have been logged.
+        self._reported_causes: set[str] = set()
         #: The IDs of the failing voters that have been logged.
         self._reported_voters: set[str] = set()
 
@@ -298,11 +303,21 @@ class Boot:
         return f"replace {old.label if old else request.old} with this machine"
 
     def _report(self, reason: Reason) -> None:
-        """Log a wait, unless it is like the previous one. Most messages vary with every error and measurement."""
+        """
+        Log a wait, unless it is like the previous one. Most messages vary with every error and measurement.
+
+        Temporal's errors share one code, but call for different remedies, so each of them is logged once per wait.
+        """
+        if reason.code == Code.CHECKING_STATUS:
+            return
         wait = reason.message if reason.code in _STABLE_MESSAGES else reason.code
-        if wait != self._last_wait and reason.code != Code.CHECKING_STATUS:
+        if wait != self._last_wait:
             self._last_wait = wait
             self._waiting_since = self._clock()
+            self._reported_causes.clear()
+        cause = _WORDS_WITH_DIGITS.sub("", reason.message) if reason.code == Code.TEMPORAL_UNAVAILABLE else wait
+        if cause not in self._reported_causes:
+            self._reported_causes.add(cause)
             launch.log(f"waiting: {reason}" + (f". Next: {reason.hint}" if reason.hint else ""))
 
 

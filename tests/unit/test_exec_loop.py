@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from unittest.mock import AsyncMock
 
 import pytest
 from status_builders import NEW_URL, cluster, learner
+from temporalio.service import RPCError, RPCStatusCode
 
 from memberflow.client.errors import UNAVAILABLE, CommandError
 from memberflow.exec import launch
@@ -220,6 +222,28 @@ async def test_a_crash_loop_causes_no_loop_of_joins(machine, capfd):
     machine.status = machine.status.without("3")
     await machine.run()
     assert len(machine.submitted) == 2
+
+
+async def test_each_different_temporal_error_is_logged_once(machine, capfd):
+    for port in range(40001, 40004):
+        errors = [
+            OUTAGE,
+            RPCError(f"operation failed: read tcp 10.0.0.1:{port}", RPCStatusCode.UNAVAILABLE, b""),
+            RPCError("bad key", RPCStatusCode.UNAUTHENTICATED, b""),
+        ]
+        machine.read_open_change = AsyncMock(side_effect=errors)
+        await machine.run(len(errors))
+    unreachable, database, denied = capfd.readouterr().err.splitlines()
+    assert OUTAGE.message in unreachable
+    assert "its database is unavailable" in database
+    assert "check TEMPORAL_API_KEY" in denied
+
+
+async def test_a_temporal_error_is_logged_again_after_another_wait(machine, capfd):
+    machine.status = cluster(leader="")
+    machine.read_open_change = AsyncMock(side_effect=[OUTAGE, None, OUTAGE])
+    await machine.run(3)
+    assert capfd.readouterr().err.count(OUTAGE.message) == 2
 
 
 async def test_the_marker_is_suggested_only_until_the_cluster_has_been_seen(machine, capfd):
