@@ -288,8 +288,9 @@ def check_cluster_id(command: EtcdCommand, cluster_id: str) -> None:
     if identity and cluster_id not in ("", identity.cluster_id):
         message = f"{command.data_dir} holds data of cluster {identity.cluster_id}, but --cluster-id is {cluster_id}"
         hint = (
-            f"if the cluster was restored or rebuilt, use --cluster-id {identity.cluster_id}. Otherwise, check "
-            "--data-dir, or move that data aside so that this machine joins"
+            "check --data-dir, or move that data aside so that this machine joins. "
+            f"Use --cluster-id {identity.cluster_id} only if you have just restored a snapshot on this machine: "
+            "with data from before a restore, that could revive the old cluster"
         )
         raise CommandError(USAGE, message, hint, reason_code="WrongCluster")
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import replace
-from unittest.mock import AsyncMock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 from status_builders import NEW_URL, cluster, learner
@@ -244,6 +244,15 @@ async def test_a_temporal_error_is_logged_again_after_another_wait(machine, capf
     machine.read_open_change = AsyncMock(side_effect=[OUTAGE, None, OUTAGE])
     await machine.run(3)
     assert capfd.readouterr().err.count(OUTAGE.message) == 2
+
+
+def test_the_id_of_other_data_is_suggested_only_for_the_machine_of_a_restore(tmp_path, monkeypatch):
+    """On any other machine, that is the ID of the cluster from before the restore."""
+    monkeypatch.setattr(launch, "read_identity", lambda _: Mock(cluster_id="01d"))
+    etcd = read_etcd_command(["etcd", "--data-dir", str(tmp_path)], {})
+    with pytest.raises(CommandError) as caught:
+        launch.check_cluster_id(etcd, "c0ffee")
+    assert "--cluster-id 01d only if you have just restored a snapshot on this machine" in caught.value.hint
 
 
 async def test_the_marker_is_suggested_only_until_the_cluster_has_been_seen(machine, capfd):
