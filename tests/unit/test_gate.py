@@ -1,10 +1,12 @@
-"""The advice that `ok-to-stop`, `retire` and `status --check` add to a wait."""
+"""What `ok-to-stop`, `retire` and `status --check` wait for, and the advice that they add to a wait."""
 
 from __future__ import annotations
 
+from contextlib import nullcontext
 from unittest.mock import AsyncMock
 
 import pytest
+from temporalio.service import RPCError, RPCStatusCode
 
 from memberflow.cli import gate
 from memberflow.client.errors import REFUSED, CommandError
@@ -25,3 +27,20 @@ async def test_timeout_is_suggested_only_if_it_is_missing_and_would_help(monkeyp
         await gate.wait_at_gate(check, timeout)
     assert caught.value.hint.endswith("the rule's hint")
     assert ("--timeout" in caught.value.hint) == (ends_by_itself and not timeout)
+
+
+@pytest.mark.parametrize(
+    ("status", "message", "is_outage"),
+    [
+        (RPCStatusCode.UNKNOWN, "transport error", True),
+        (RPCStatusCode.INTERNAL, "h2 protocol error: http2 error", True),
+        (RPCStatusCode.UNKNOWN, "something else", False),
+    ],
+)
+async def test_connection_that_a_proxy_drops_is_an_outage(monkeypatch, status, message, is_outage):
+    check = AsyncMock(side_effect=[RPCError(message, status, b""), None])
+    monkeypatch.setattr(gate, "connect_with_worker", AsyncMock(return_value=(None, None)))
+    monkeypatch.setattr(gate, "_POLL_INTERVAL", 0)
+    with nullcontext() if is_outage else pytest.raises(CommandError, match="rejected the request"):
+        await gate.wait_at_gate(check, 60)
+    assert check.await_count == (2 if is_outage else 1)
