@@ -242,7 +242,7 @@ def _client_cause(config: ConnectionConfig, error: Exception) -> str:
 
 def peek_certificate(url: str, timeout: float, config: ConnectionConfig | None = None) -> x509.Certificate | None:
     """
-    Return the certificate that an endpoint presents, without verifying it, or None if the handshake fails.
+    Return the certificate that an endpoint presents, without verifying it, or None if it presents none.
 
     No application data is sent, and the result must not be trusted. A port that requires a client certificate logs a
     "rejected connection" warning, unless `config` has one.
@@ -250,11 +250,24 @@ def peek_certificate(url: str, timeout: float, config: ConnectionConfig | None =
     return next(iter(_peek_chain(url, timeout, config)), None)
 
 
+class _PeekingSocket(ssl.SSLSocket):
+    """
+    A socket that stays open after a failed handshake, so that the server's certificate can still be read.
+
+    With TLS 1.2, a port that requires a client certificate aborts the handshake, but only after it has sent its own.
+    """
+
+    def do_handshake(self, block: bool = False) -> None:  # noqa: FBT001, FBT002  (the signature is inherited)
+        with suppress(OSError):
+            super().do_handshake(block)
+
+
 def _peek_chain(url: str, timeout: float, config: ConnectionConfig | None) -> list[x509.Certificate]:
     try:
         context = tls_context(config) if config else ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         context.check_hostname = False
         context.verify_mode = ssl.CERT_NONE
+        context.sslsocket_class = _PeekingSocket
         return fetch_certificates(url, context, timeout)
     except (OSError, ValueError, InvalidConfiguration):
         return []
