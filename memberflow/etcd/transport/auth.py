@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from enum import Enum, auto
 from pathlib import Path
 from threading import Lock
-from typing import NamedTuple, TypeGuard
+from typing import Any, NamedTuple, TypeGuard
 
 import grpc
 
@@ -315,7 +315,15 @@ def _login_order(issuers: Issuers, responses: Responses) -> list[str]:
 
     # A URL that the read could not reach would only add another timeout.
     reachable = [url for url in urls if not has_kind(responses.get(url), Kind.Unreachable)]
-    return reachable or urls
+    # A known voter may have come back as another cluster. If that has auth disabled, it would end the search.
+    return [url for url in reachable or urls if not _is_from_other_cluster(responses.get(url), issuers.cluster_id)]
+
+
+def _is_from_other_cluster(result: Any, cluster_id: int) -> bool:
+    """Return whether `result` is a response with another cluster ID. False if either ID is 0, which means unknown."""
+    if not cluster_id or result is None or isinstance(result, MemberflowError):
+        return False
+    return result.header.cluster_id not in (0, cluster_id)
 
 
 def _errors_after_login(login: _Login, responses: Responses) -> Responses:
