@@ -15,6 +15,8 @@ import structlog
 from temporalio import activity, workflow
 from temporalio.worker import ActivityInboundInterceptor, ExecuteActivityInput, Interceptor
 
+from memberflow.payloads.ids import is_change_id, parse_change_id
+
 # Rate limits: how many similar lines are written per minute, and how many distinct messages are tracked.
 _MAX_LINES_PER_MINUTE = 20
 _MAX_TRACKED_MESSAGES = 1000
@@ -47,6 +49,7 @@ def set_up_logs(level: int = logging.INFO) -> None:
         structlog.stdlib.add_logger_name,
         structlog.stdlib.ExtraAdder(),
         _flatten_temporal_context,
+        _add_cluster_and_member,
         structlog.processors.TimeStamper(fmt="iso", utc=True),
         structlog.processors.format_exc_info,
     ]
@@ -148,6 +151,17 @@ def _target_fields(argument: Any) -> dict[str, str]:
     """Return the cluster and member of an activity's input, as far as it has them."""
     fields = {key: getattr(argument, key, "") for key in ("cluster", "member")}
     return {key: value for key, value in fields.items() if value}
+
+
+def _add_cluster_and_member(_: Any, __: str, event: MutableMapping[str, Any]) -> MutableMapping[str, Any]:
+    """Fill in the cluster and member from the workflow ID of a change. An apply has no member."""
+    workflow_id = event.get("workflow_id")
+    if workflow_id and is_change_id(workflow_id):
+        change = parse_change_id(workflow_id)
+        event.setdefault("cluster", change.cluster)
+        if change.member:
+            event.setdefault("member", change.member)
+    return event
 
 
 def _drop_unknown_keys(_: Any, __: str, event: MutableMapping[str, Any]) -> MutableMapping[str, Any]:
