@@ -56,9 +56,10 @@ class ClusterWorkflow:
         created by a workflow reset never expires.
         """
         info = workflow.info()
-        age = workflow.time() - info.start_time.timestamp()
+        # Not `info.start_time`, which is when a worker started the first workflow task.
+        age = workflow.time() - info.workflow_start_time.timestamp()
         if age > change_timeout and info.original_execution_run_id == info.run_id:
-            requested_at = f"{info.start_time:%Y-%m-%d %H:%M} UTC"
+            requested_at = f"{info.workflow_start_time:%Y-%m-%d %H:%M} UTC"
             message = f"the change was requested at {requested_at}, and no worker could check the cluster until now"
             raise Abort(
                 Reason(message, "run the same command again if you still want the change", Failure.REQUEST_EXPIRED)
