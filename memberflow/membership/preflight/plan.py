@@ -22,14 +22,15 @@ from memberflow.membership.rules.peer_urls import check_addresses
 ReasonT = TypeVar("ReasonT", bound=Reason)
 
 
-def check_changes_together(cluster_facts: ClusterFacts, changes: Collection[RequestedChange]) -> Iterable[Check]:
+def check_changes_together(
+    cluster_facts: ClusterFacts, changes: Collection[RequestedChange], *, clients_updated: bool
+) -> Iterable[Check]:
     """Check what the changes add up to. A single change is covered by its own preflight."""
     if len(changes) < 2:
         return
     status = cluster_facts.status
     old_member_ids = {change.old for change in changes}
     new_peer_urls = [url for change in changes for url in change.peer_urls]
-    clients_updated = any(change.clients_updated for change in changes)
     adds = [_planned_add(status, change) for change in changes]
     yield from check_new_members_reachable(status, adds, cluster_facts.endpoints, cluster_facts.allow)
     for change in changes:
