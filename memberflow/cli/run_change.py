@@ -274,7 +274,7 @@ def _print_outcome_text(outcome: Outcome, code: int, headline: str | None, omit:
 
 def _follow_up_hint(outcome: Outcome) -> str | None:
     """Return what remains to be done on other machines after a removal, if anything."""
-    if outcome.outcome == "replaced" and not outcome.attempts:  # an earlier run has done everything
+    if outcome.was_already_replaced:
         return None
     has_new_endpoints = set(outcome.voter_urls) != set(outcome.previous_voter_urls)
     if outcome.outcome in ("removed", "replaced", "applied") and has_new_endpoints:
@@ -328,7 +328,7 @@ def _describe_success(outcome: Outcome) -> str:
     """Return what a successful or running change has done, without a final period."""
     kind = outcome.outcome
     old = _name_old_member(outcome)
-    if kind == "replaced" and not outcome.attempts:
+    if outcome.was_already_replaced:
         return f"No changes: {old} was already replaced with {outcome.member} in {outcome.cluster}"
     is_voter = outcome.member in outcome.voters or outcome.member_id in outcome.voters
     text = _RESULTS[kind].format(

@@ -102,6 +102,11 @@ class Outcome(BaseModel):
         """The `reason`, `hint` and `failure` fields as a `Reason`. Its fields are empty on success."""
         return Reason(self.reason or "", self.hint or "", self.failure or "")
 
+    @property
+    def was_already_replaced(self) -> bool:
+        """Whether this is a replacement that sent no request, because an earlier run had done everything."""
+        return self.outcome == "replaced" and not self.attempts
+
 
 def failure_fields(reason: Reason | None) -> dict[str, Any]:
     """Return the `failure`, `reason` and `hint` fields of an outcome. `reason` is None if the change succeeded."""
