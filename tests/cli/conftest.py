@@ -21,8 +21,8 @@ def interactive(harness, tmp_path):
     """Yield a function that starts a command on a terminal, with `tmp_path` as its working directory."""
     commands = []
 
-    def start(*args, stdin=None):
-        commands.append(InteractiveCommand(harness.env, *args, cwd=tmp_path, stdin=stdin))
+    def start(*args, **options):
+        commands.append(InteractiveCommand(harness.env, *args, cwd=tmp_path, **options))
         return commands[-1]
 
     yield start

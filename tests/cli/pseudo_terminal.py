@@ -69,13 +69,17 @@ class Terminal:
 
 
 class InteractiveCommand:
-    """A `memberflow` command with a controlling terminal, as if typed into a shell. `stdin` is piped in, if given."""
+    """
+    A `memberflow` command with a controlling terminal, as if typed into a shell.
 
-    def __init__(self, env, *args, cwd=None, stdin=None):
+    `stdin` is piped in, if given. `redirection` is in the shell's syntax, such as "2>log".
+    """
+
+    def __init__(self, env, *args, cwd=None, stdin=None, redirection=""):
         self.terminal = Terminal()
         env = {key: value for key, value in env.items() if key not in ("COLUMNS", "LINES")} | {"TERM": "xterm"}
         # A session leader acquires a controlling terminal by opening it.
-        launcher = ["sh", "-c", 'true <>"$0"; exec "$@"', self.terminal.path]
+        launcher = ["sh", "-c", f'true <>"$0"; exec "$@" {redirection}', self.terminal.path]
         self._process = subprocess.Popen(
             [*launcher, sys.executable, "-m", "memberflow", *args],
             env=env,

@@ -1,9 +1,10 @@
-"""On a terminal, `apply --prune` asks for confirmation before it removes a member."""
+"""`apply --prune` removes a member only after a confirmation on a terminal, or with --yes."""
 
 from __future__ import annotations
 
 import pytest
 
+from support.harness.command import run_in_shell
 from support.harness.core import follower
 from support.policies import LOOSE
 
@@ -102,11 +103,42 @@ def test_yes_option_skips_the_prompt(cluster, unlisted, members_file, interactiv
     assert_only_removed(cluster, unlisted)
 
 
-def test_no_prompt_without_a_terminal(harness, cluster, unlisted, members_file):
-    result = harness.run("apply", cluster.name, "--from", str(members_file), "--prune")
+@pytest.mark.parametrize("options", [(), ("--no-wait",), ("--json",)], ids=["plain", "--no-wait", "--json"])
+def test_removal_without_a_terminal_requires_yes(harness, cluster, unlisted, members_file, options):
+    result = harness.run("apply", cluster.name, "--from", str(members_file), "--prune", *options)
+    assert result.code == 1, result
+    assert f"1. Remove {unlisted.name} " in result.stderr, result
+    assert "--yes" in (result.json["hint"] if "--json" in options else result.stderr), result
+    assert cluster.changes() == []
+    assert list(harness.executions.running(cluster.name)) == []
+
+
+@pytest.mark.parametrize("redirection", ["2>log", "</dev/null"])
+def test_removal_with_a_redirected_terminal_requires_yes(cluster, members_file, interactive, tmp_path, redirection):
+    args = ("apply", cluster.name, "--from", str(members_file), "--prune")
+    code, screen = interactive(*args, redirection=redirection).wait()
+    assert code == 1, screen
+    assert "--yes" in ((tmp_path / "log").read_text() if redirection == "2>log" else screen), screen
+    assert cluster.changes() == []
+
+
+def test_hint_confirms_a_piped_list(harness, cluster, unlisted, members_file):
+    refused = run_in_shell(harness.env, f"cat {members_file} | memberflow apply {cluster.name} --from - --prune --json")
+    assert refused.code == 1, refused
+    result = run_in_shell(harness.env, refused.json["hint"].split("`")[-2])
     assert result.code == 0, result
-    assert PROMPT not in result.stderr, result
     assert_only_removed(cluster, unlisted)
+
+
+def test_attaching_without_a_terminal_needs_no_confirmation(harness, cluster, unlisted, members_file):
+    cluster.new_member()
+    members_file.write_text(format_members(member for member in cluster.members if member is not unlisted))
+    args = ("apply", cluster.name, "--from", str(members_file), "--prune", "--no-wait", "--json")
+    started = harness.run(*args, "--yes")
+    assert started.code == 0, started
+    attached = harness.run(*args)
+    assert attached.code == 0, attached
+    assert attached.json["run_id"] == started.json["run_id"]
 
 
 def test_no_prompt_if_nothing_would_be_removed(cluster, interactive, tmp_path):

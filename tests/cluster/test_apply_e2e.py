@@ -3,9 +3,6 @@
 from __future__ import annotations
 
 import json
-import shlex
-import subprocess
-import sys
 from typing import Any
 
 import pytest
@@ -15,6 +12,7 @@ from memberflow.etcd.stubs import rpc_pb2
 from memberflow.payloads.ids import apply_id, change_id
 from memberflow.payloads.queues import TASK_QUEUE
 from support.checks.write_load import WriteLoad
+from support.harness.command import run_in_shell
 from support.harness.core import Cluster, Harness, eventually
 from support.harness.running_apply import Apply
 from support.policies import LOOSE
@@ -68,7 +66,7 @@ def test_apply_replaces_all_members_under_load(harness, tmp_path):
     assert [step["member"] for step in planned.json["steps"]] == [m.name for m in new]
     assert planned.json["steps"][-1]["old"] == leader
     with WriteLoad(cluster, ports=all_client_ports(cluster)) as writes:
-        apply = Apply(cluster, tmp_path, new, "--prune")
+        apply = Apply(cluster, tmp_path, new, "--prune", "--yes")
         apply.start_members()
         result = apply.command.wait()
     assert result.code == 0, result
@@ -253,16 +251,11 @@ def test_apply_from_stdin_suggests_a_command_that_resumes_it_after_a_timeout(har
     cluster.policy = {"start_timeout": "1s"}
     harness.write_clusters_file()
     new = cluster.new_member()
-
-    def run_in_shell(command: str) -> dict:
-        script = f'memberflow() {{ {shlex.quote(sys.executable)} -m memberflow "$@"; }}; {command}'
-        result = subprocess.run(["sh", "-c", script], env=harness.env, capture_output=True, timeout=120, check=False)
-        return json.loads(result.stdout)
-
-    outcome = run_in_shell(f"echo {new.name} {new.peer_url} | memberflow apply {cluster.name} --from - --json")
+    command = f"echo {new.name} {new.peer_url} | memberflow apply {cluster.name} --from - --json"
+    outcome = run_in_shell(harness.env, command).json
     assert outcome["failure"] == "StartTimeout"
     suggested = outcome["hint"].split("`")[-2]
-    plan = run_in_shell(f"{suggested} --dry-run")
+    plan = run_in_shell(harness.env, f"{suggested} --dry-run").json
     assert [step["what"] for step in plan["steps"]] == [f"Add {new.name}"]
 
 

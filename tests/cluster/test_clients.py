@@ -66,7 +66,7 @@ def test_only_voter_moves_once_clients_are_updated(harness, tmp_path):
     assert refused.json["failure"] == "ClientsNotUpdated", refused
     assert cluster.changes() == [], refused
     with watching(cluster, old):
-        apply = Apply(cluster, tmp_path, [new], "--prune", "--clients-updated")
+        apply = Apply(cluster, tmp_path, [new], "--prune", "--yes", "--clients-updated")
         eventually(lambda: "serves 1 watcher" in apply.command.stderr_so_far(), "the warning", timeout=20)
     apply.start_members()
     result = apply.command.wait()

@@ -202,7 +202,7 @@ def test_reboot_every_member(operator, cluster, client, harness):
 def test_replace_every_member_with_apply(operator, cluster, client, tmp_path):
     new = [cluster.new_member() for _ in range(3)]
     (tmp_path / "members").write_text("".join(f"{m.name} {m.peer_url}\n" for m in new))
-    options = ("--prune", "--clients-updated", "--env-dir", str(tmp_path))
+    options = ("--prune", "--yes", "--clients-updated", "--env-dir", str(tmp_path))
     apply = operator.start("apply", "--from", str(tmp_path / "members"), *options)
     for member in new:
         step = f"Waiting for {member.name} to start"

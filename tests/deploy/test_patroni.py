@@ -90,7 +90,8 @@ def test_primary_survives_documented_rotation(cluster, nodes, tmp_path):
         # read the member list before then.
         selected = re.findall(r"Selected new etcd server (\S+)", primary.log())[-1]
         make_leader(cluster, next(member for member in old if member.advertised == selected))
-        apply = Apply(cluster, tmp_path, new, *re.sub(r"--(from|env-dir) \S+", "", APPLY).split()[3:])
+        options = re.sub(r"--(from|env-dir) \S+", "", APPLY).split()[3:]
+        apply = Apply(cluster, tmp_path, new, *options, "--yes")  # the reader confirms on a terminal
         apply.start_members()
         result = apply.command.wait()
         assert result.code == 0, result

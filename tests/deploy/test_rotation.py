@@ -84,7 +84,7 @@ def test_api_server_survives_documented_rotation(harness, tmp_path):
         writer = threads.submit(load.write)
         try:
             load.wait_for_writes()
-            command = harness.command(*apply)
+            command = harness.command(*apply, "--yes")  # the reader confirms on a terminal
             for member in new:
                 start_when_added(command, member, tmp_path / "env")
             result = command.wait()

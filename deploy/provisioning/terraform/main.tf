@@ -48,7 +48,7 @@ resource "terraform_data" "members" {
   triggers_replace = [var.cluster, var.members]
 
   provisioner "local-exec" {
-    command = "echo \"$MEMBERS\" | memberflow apply \"$CLUSTER\" --from - --prune${var.clients_updated ? " --clients-updated" : ""}"
+    command = "echo \"$MEMBERS\" | memberflow apply \"$CLUSTER\" --from - --prune --yes${var.clients_updated ? " --clients-updated" : ""}"
     environment = {
       CLUSTER = var.cluster
       MEMBERS = join("\n", [for name, peer_url in var.members : "${name} ${peer_url}"])

@@ -122,7 +122,7 @@ class Operator:
     def apply_replacement(self, old: str, name: str) -> None:
         self._cluster.new_member(name)
         kept = [voter for voter in self._voters if voter != old]
-        command = ("apply", "--from", self._write_list([*kept, name]), "--prune")
+        command = ("apply", "--from", self._write_list([*kept, name]), "--prune", "--yes")
         self._dry_run(*command)
         self._run_and_start(name, *command, "--env-dir", str(self._folder))
         self._voters.remove(old)

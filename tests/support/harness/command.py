@@ -6,6 +6,7 @@ import ctypes
 import json
 import multiprocessing.connection
 import os
+import shlex
 import shutil
 import signal
 import subprocess
@@ -49,6 +50,15 @@ class CommandResult:
 
     def __str__(self) -> str:
         return f"exit {self.code}\nstdout: {self.stdout}\nstderr: {self.stderr}"
+
+
+def run_in_shell(env: dict[str, str], command: str) -> CommandResult:
+    """Run a shell command that calls `memberflow`. It has no controlling terminal."""
+    script = f'memberflow() {{ {shlex.quote(sys.executable)} -m memberflow "$@"; }}; {command}'
+    result = subprocess.run(
+        ["sh", "-c", script], env=env, capture_output=True, text=True, timeout=120, check=False, start_new_session=True
+    )
+    return CommandResult(result.returncode, result.stdout, result.stderr)
 
 
 def _modules(package: ModuleType) -> list[str]:
