@@ -48,9 +48,11 @@ Added etcd-4 to demo as a voter (N). 4 voters, failure tolerance 1.
 What happened:
   1. The worker sent 1 MemberPromote request.
   2. The proxy dropped 1 response.
-  3. Instead of retrying blindly, the workflow ran the check_status activity:
+  3. Instead of retrying, promote_learner polled etcd and saw the promotion.
+  4. The workflow confirmed it with the check_status activity:
      "No response to MemberPromote: checking whether etcd-4 is a voter"
-  4. etcd's own metrics count 1 promotion and 0 failed attempts.
+     If the worker had died, this check would have decided whether to retry.
+  5. etcd's own metrics count 1 promotion and 0 failed attempts.
 
 To see the workflow in the Temporal UI, run `memberflow demo --keep`.
 Stopped all demo processes.
