@@ -24,15 +24,20 @@ def exec_etcd(
     ],
     cluster_id: Annotated[
         str | None,
-        typer.Option("--cluster-id", metavar="ID", help="Refuse to start with the data of any other cluster (hex)."),
+        typer.Option(
+            "--cluster-id",
+            metavar="ID",
+            help="Expected cluster ID, in hex. Refuse to start with another cluster's data.",
+        ),
     ] = None,
 ) -> None:
     """
     Start etcd, joining the cluster first if the member has no data (experimental).
 
-    Use it as a prefix of etcd's start command, at every boot. A member with data starts even without Temporal. A new
-    member joins, and one that has lost its disk replaces its former self. With replace_dead_after in the policy, a new
-    member replaces a dead voter. In every other case, the command waits and logs why.
+    Put it in front of etcd's start command, so that it runs at every boot. A member that has data starts even without
+    Temporal. A new member joins, and a member that has lost its disk is removed and added again. With
+    replace_dead_after in the policy, a new member replaces a dead voter. In every other case, the command waits and
+    logs why.
 
     It never bootstraps a cluster by itself. For a cluster's first boot, create the file `bootstrap` in each member's
     WAL directory (by default DATA_DIR/member/wal).

@@ -55,7 +55,8 @@ def ok_to_stop(
         bool,
         typer.Option(
             "--assume-flag-removed",
-            help="Allow a member that runs with --force-new-cluster, because its start command no longer has the flag.",
+            help="Confirm that --force-new-cluster has been removed from the start command of a member that still "
+            "runs with it.",
         ),
     ] = False,
     output: Output = None,
@@ -64,8 +65,8 @@ def ok_to_stop(
     """
     Check whether the cluster keeps its quorum with these members stopped.
 
-    Exits with code 0 if it does, and with code 5 if it may not or a change is open. Any other code means that the check
-    could not be made.
+    Exits with code 0 if they may be stopped, and with code 5 if the quorum would be at risk or a membership change is
+    open. Any other code means that the check could not be made.
 
     The result is advice, not a reservation: two callers can both get a yes, so run one rollout at a time.
     """

@@ -38,9 +38,11 @@ def remove(
     """
     Remove a member, transferring leadership first if it is the leader.
 
-    The removal is refused if it would violate the cluster's policy. In scripts, use --ignore-missing: without it,
-    re-running a completed removal fails once Temporal has deleted its history. A removed member cannot rejoin with its
-    old data directory.
+    The removal is refused if it would violate the cluster's policy. A removed member cannot rejoin with its old data
+    directory.
+
+    In scripts, use --ignore-missing. Without it, repeating a completed removal succeeds only for as long as Temporal
+    retains that removal's history.
     """
     from memberflow.cli.dry_run import dry_run_change
     from memberflow.cli.run_change import run_change

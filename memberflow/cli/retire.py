@@ -34,7 +34,7 @@ def retire(
             "--min-voters",
             metavar="N",
             min=1,
-            help="Raise the policy's min_voters for this request, for example to the group's desired size.",
+            help="Raise the policy's min_voters for this request, such as to an autoscaling group's size.",
         ),
     ] = None,
     timeout: Annotated[
@@ -47,9 +47,11 @@ def retire(
     """
     Remove the member of a machine that is going away, as soon as that is safe (experimental).
 
-    A voter that has failed is removed at once, even if fewer than min_voters voters remain. Any other voter waits for
-    its successor. A name that is not in the cluster counts as removed, unless it resembles a member's name or is
-    its address.
+    A voter that has failed is removed at once, even if fewer than min_voters voters remain. Any other voter is removed
+    once enough voters would remain, which usually means that its successor has been promoted.
+
+    A name that is not in the cluster counts as removed. If it resembles a member's name or is a member's address, the
+    command waits instead.
 
     Terminate the machine only after exit code 0, and run the command again once it is gone.
 

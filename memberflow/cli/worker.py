@@ -39,7 +39,7 @@ def worker(
         typer.Option(
             "--metrics",
             metavar="HOST:PORT",
-            help="Serve /metrics, /healthz and /readyz on this address, or on all with :PORT (default: disabled).",
+            help="Serve /metrics, /healthz and /readyz here. :PORT listens on all addresses (default: disabled).",
         ),
     ] = "",
 ) -> None:
