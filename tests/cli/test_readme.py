@@ -1,9 +1,13 @@
-"""Replacing a dead member and adding one in a cluster with TLS print the output that the README shows."""
+"""The README's walkthrough, followed in order on a cluster with TLS, prints the output that it shows."""
 
 from __future__ import annotations
 
+import json
 import re
 import shlex
+import subprocess
+import sys
+from pathlib import Path
 
 import pytest
 from machine import Machine
@@ -58,7 +62,7 @@ def machine(harness, cluster):
 def test_output_matches_readme(machine, cluster):
     """Apart from addresses, IDs and times, stdout matches exactly. stderr may have extra lines about retries."""
     new_members, env_file = (
-        {name: cluster.new_member(name) for name in ("etcd-4", "etcd-5")},
+        {name: cluster.new_member(name) for name in ("etcd-4", "etcd-5", "etcd-6")},
         machine.state / "join.env",
     )
     cluster.members += new_members.values()
@@ -71,8 +75,8 @@ def test_output_matches_readme(machine, cluster):
         "join.env": str(env_file),
     }
     subcommands = []
-    status, refusal, setup, join, *others = transcripts()
-    for transcript in (setup, status, refusal, *others, join):  # the join needs a healthy cluster
+    status, refusal, setup, replace, watch, join, *other_pages = transcripts()
+    for transcript in (setup, status, refusal, replace, watch, *other_pages, join):
         command, output = (re.sub("|".join(substitutions), lambda m: substitutions[m[0]], text) for text in transcript)
         arguments = shlex.split(command)[1:]
         if "--env-file" in arguments:
@@ -96,3 +100,18 @@ def test_output_matches_readme(machine, cluster):
         progress = STDERR_LINE.findall(VARIABLE.sub("X", output))
         assert [line for line in progress if line not in VARIABLE.sub("X", result.stderr)] == [], result
     assert subcommands == ["setup", "status", "remove", "replace", "watch", "status", "ok-to-stop", "join"]
+
+    run_pipeline(machine, new_members["etcd-6"])
+
+
+def run_pipeline(machine, new_member):
+    """Run the README's pipeline. `scp` copies within the directory, and `ssh` tells the test to start etcd."""
+    [pipeline] = re.findall(r"^```sh\n([^`]*--json[^`]*)^```", PAGES, re.MULTILINE)
+    stubs = 'scp() { cp "$1" copied.env; }\nssh() { touch started; }\n'
+    script = stubs + pipeline.replace("https://10.0.0.16:2380", new_member.peer_url)
+    env = machine.env | {"PATH": f"{Path(sys.executable).parent}:{machine.env['PATH']}"}
+    with subprocess.Popen(["sh", "-c", script], cwd=machine.state, env=env) as shell:
+        eventually(lambda: (machine.state / "started").exists() or shell.poll(), "the pipeline to start etcd", 120)
+        new_member.start(read_env_file(machine.state / "copied.env"))
+    assert shell.returncode == 0
+    assert json.loads((machine.state / "outcome.json").read_text())["outcome"] == "promoted"

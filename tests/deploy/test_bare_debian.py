@@ -81,7 +81,7 @@ def test_new_user_installs_and_replaces_dead_member(cluster, bare_debian, dist, 
     steps = [
         line.replace("https://10.0.0.14:2380", new.peer_url)
         for line in documented_commands(README)
-        if line.startswith(("memberflow setup prod", "memberflow replace prod etcd-3", "memberflow watch prod"))
+        if line.startswith(("memberflow setup prod", "memberflow replace prod etcd-3", "memberflow watch prod etcd-4"))
     ]
     assert [line.split()[1] for line in steps] == ["setup", "replace", "watch"]
     with serve_directory(dist) as release_url:
