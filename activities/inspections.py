@@ -116,7 +116,7 @@ class Inspections:
             changes = self._find_open_changes(cluster, status, policy, lock, earlier_lock)
 
             findings = [
-                *diagnose(status, cluster, changes.by_member, is_changing=changes.may_be_changing),
+                *diagnose(status, cluster, policy, changes.by_member, is_changing=changes.may_be_changing),
                 *_check_voters_and_endpoints(cluster, status, policy, self._clusters.endpoints(cluster), changes),
             ]
             if lock is None:

@@ -13,6 +13,7 @@ from activities.status_checks import evaluate
 from memberflow.etcd import parsing
 from memberflow.etcd.stubs import rpc_pb2
 from memberflow.membership.config.allow import Allow
+from memberflow.membership.config.policy import Policy
 from memberflow.membership.model.requested_change import RequestedChange
 from memberflow.membership.rules.cluster import diagnose
 from memberflow.membership.rules.endpoints import check_configured_endpoints
@@ -78,6 +79,6 @@ def test_no_rule_raises_whatever_a_member_reports(member_id, entry, response, sc
         assert preflight_checks(status, request, LOOSE_POLICY, **facts)
     assert ok_to_stop(status, ["etcd-2"], min_uptime=timedelta(seconds=30)).kind
     find_health_problem(status, StopRequest("prod", (), timedelta(seconds=30)))
-    diagnose(status, "prod", {}, is_changing=False)
+    diagnose(status, "prod", Policy(), {}, is_changing=False)
     check_configured_endpoints(status, facts["endpoints"], "prod")
     HealthSummary.of(status)

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable
 from dataclasses import replace
 
+from memberflow.membership.config.policy import Policy
 from memberflow.membership.model.status import (
     DISCONNECTED_STATES,
     FAILED_STATES,
@@ -89,19 +90,18 @@ def leave_to_change(warning: Warn, change: str | None) -> Warn:
     return replace(warning, message=f"{warning.message}; {change} is in progress", hint="") if change else warning
 
 
-def describe_unresponsive_voter(cluster: str, status: ClusterStatus, voter: Member) -> Warn:
+def describe_unresponsive_voter(cluster: str, status: ClusterStatus, voter: Member, policy: Policy) -> Warn:
     """Return a warning that explains why a voter does not respond to the worker, and what to do about it."""
     progress = status.progress.get(voter.id)
+    replace_it = f"replace it: `{replace_command(cluster, voter.id)}`"
     if not voter.name and (progress is None or progress.match == 0):
-        return Warn(
-            f"{voter.id} was added as a voter and has never started",
-            hint_for_foreign_learner(cluster, status, voter),
-            code=Code.VOTER_NEVER_STARTED,
-        )
+        hint = hint_for_foreign_learner(cluster, status, voter)
+        if len(status.voters) <= policy.min_voters:  # a removal would be refused
+            hint = f"finish its join with `{join_command(cluster, peer_urls=voter.peer_urls)}`, or {replace_it}"
+        return Warn(f"{voter.id} was added as a voter and has never started", hint, code=Code.VOTER_NEVER_STARTED)
     message = describe_voter_state(status, voter)
     if status.state(voter) not in DISCONNECTED_STATES:
         return Warn(message, hint_for_unreachable_voters(status, (voter,)), code=Code.VOTER_UNREACHABLE)
-    replace_it = f"replace it: `{replace_command(cluster, voter.id)}`"
     if status.state(voter) is State.CUT_OFF:
         return Warn(
             message, f"check its disk and its connection to the leader, or {replace_it}", code=Code.VOTER_CUT_OFF
