@@ -92,7 +92,7 @@ def test_output_matches_readme(machine, cluster):
         subcommands.append(arguments[0])
         if transcript is refusal:
             assert result.code == 5, result
-            assert output.removesuffix("…\n") in result.stderr, result
+            assert " ".join(output.removesuffix("…\n").split()) in result.stderr, result  # the README wraps the line
             continue
         assert result.code == 0, result
         assert (DEV_SERVER_NOTICE in result.stderr) == (DEV_SERVER_NOTICE in output), result

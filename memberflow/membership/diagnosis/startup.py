@@ -9,6 +9,7 @@ from memberflow.membership.model.status import ClusterStatus, RaftState
 from memberflow.membership.model.verdicts import StepContext
 from memberflow.membership.reasons.errors import MemberflowError
 from memberflow.membership.reasons.etcd_errors import Kind, has_kind
+from memberflow.membership.reasons.lists import join_sentences
 from memberflow.membership.reasons.reason import Reason
 
 # What the leader's Raft progress state means for a member that has not started.
@@ -27,7 +28,7 @@ def describe_variables(cluster: str, name: str, env_file: object = None) -> str:
 def hint_after_rollback(condition: str, next_hint: str = "") -> str:
     """Put the advice for a removed learner before `next_hint`. etcd exits if it is started with that learner's data."""
     advice = f"if {condition}, delete its data directory before it joins again"
-    return f"{advice}. {next_hint[0].upper()}{next_hint[1:]}" if next_hint else advice
+    return join_sentences([advice, next_hint]) if next_hint else advice
 
 
 def diagnose_not_started(
@@ -95,7 +96,7 @@ def _advice_on_exit(status: ClusterStatus, context: StepContext) -> Iterator[str
     if source and source.id not in status.readers:
         yield (
             f"{unequal}, it got an outdated member list from {source.name_or_id}, which may be stalled: start "
-            "it again once that voter has recovered or has been stopped"
+            "it again once that voter has recovered"
         )
     else:
         yield f"{unequal}, a stalled voter served an outdated member list: start it again once that voter has recovered"

@@ -17,6 +17,7 @@ from memberflow.membership.model.status import (
     State,
 )
 from memberflow.membership.model.verdicts import Warn
+from memberflow.membership.model.versions import may_be_zombie
 from memberflow.membership.names import is_loopback, is_unspecified, is_valid_name, try_parse_url
 from memberflow.membership.reasons.codes import Code
 from memberflow.membership.reasons.commands import format_command, format_etcdctl
@@ -249,6 +250,24 @@ def hint_for_down_voters(status: ClusterStatus, default_hint: str) -> str:
     if not endpoints_hint:
         return default_hint
     return f"{default_hint}; {endpoints_hint}" if status.voters_in(*FAILED_STATES) else endpoints_hint
+
+
+def hint_for_other_voters(others: ClusterStatus) -> str:
+    """Return how to make the cluster independent of one voter. `others` is the status without that voter."""
+    failed = join_words(sorted(m.name_or_id for m in others.voters_in(*FAILED_STATES)))
+    remedy = f"restore or replace {failed}" if failed else "restore the other voters and their connections"
+    return hint_for_down_voters(others, f"{remedy} first")
+
+
+def hint_for_undecidable_voter(status: ClusterStatus, voter: Member, forced_command: str) -> str:
+    """Return how the operator can declare a voter dead that this worker cannot show to be down."""
+    condition = "that it is down"
+    if may_be_zombie(status, voter):
+        condition += " and was never removed before (removing a zombie member crashes etcd 3.6)"
+    return (
+        f"if you are sure {condition}, run `{forced_command}`. Otherwise, "
+        f"{hint_for_unreachable_voters(status, (voter,))}"
+    )
 
 
 def hint_for_unreachable_voters(status: ClusterStatus, voters: Collection[Member]) -> str:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 from memberflow.membership.diagnosis.peers import describe_disconnected_peers
+from memberflow.membership.diagnosis.stop_advice import hint_for_stalled_voter
 from memberflow.membership.diagnosis.wording import (
     describe_blocked_database,
     describe_unhealthy_voters,
@@ -38,7 +39,7 @@ def wait_if_unstable(status: ClusterStatus, _: object = None) -> Wait | None:
     if not status.leader:
         return wait_for_leader(status)
     if status.leader in status.blocked:
-        return Wait(_describe_blocked_leader(status), code=Code.LEADER_UNRESPONSIVE)
+        return Wait(_describe_blocked_leader(status), _hint_for_stalled_leader(status), code=Code.LEADER_UNRESPONSIVE)
     if status.leader not in status.statuses:
         cause = status.unresponsive_reason(status.leader)
         message = f"the leader {status.leader} does not respond to this worker ({cause})"
@@ -61,9 +62,14 @@ def wait_for_leaders_member_list(status: ClusterStatus, _: object) -> Wait | Non
         return None
     message = (
         f"the leader {status.leader} does not serve its member list, and may be stalled. If it does not recover, "
-        "move leadership with `etcdctl move-leader ID`, or stop etcd on it"
+        "move leadership with `etcdctl move-leader ID`"
     )
-    return Wait(message, code=Code.LEADER_UNRESPONSIVE)
+    return Wait(message, _hint_for_stalled_leader(status), code=Code.LEADER_UNRESPONSIVE)
+
+
+def _hint_for_stalled_leader(status: ClusterStatus) -> str:
+    leader = status.member(status.leader)
+    return hint_for_stalled_voter(status, leader) if leader else ""
 
 
 def _describe_blocked_leader(status: ClusterStatus) -> str:
@@ -73,17 +79,17 @@ def _describe_blocked_leader(status: ClusterStatus) -> str:
     This suggests curl, because `etcdctl move-leader` first calls Status on the leader, which would block too.
     """
     leader = status.member(status.leader)
-    way_out = "stop etcd on it"
+    message = (
+        f"the leader {leader.label if leader else status.leader} is stalled "
+        f"({describe_blocked_database(status, status.leader)}). It still sends heartbeats, so no other voter takes over"
+    )
     url = next(filter(try_parse_url, status.endpoints_of(status.leader)), None)
     healthy = [m for m in status.live_voters if m.id in status.statuses]
     if url and healthy:
         body = f'{{"targetID":"{int(healthy[0].id, 16)}"}}'
-        way_out += f", or move leadership with `curl {url}/v3/maintenance/transfer-leadership -d '{body}'`"
-    return (
-        f"the leader {leader.label if leader else status.leader} is stalled "
-        f"({describe_blocked_database(status, status.leader)}). It still sends heartbeats, so no other voter takes "
-        f"over. If it does not recover, {way_out}"
-    )
+        command = f"curl {url}/v3/maintenance/transfer-leadership -d '{body}'"
+        message += f". If it does not recover, move leadership with `{command}`"
+    return message
 
 
 def wait_for_applying_quorum(status: ClusterStatus, context: StepContext) -> Wait | None:
