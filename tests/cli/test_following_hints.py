@@ -68,3 +68,55 @@ def test_client_port_as_peer_port_leads_to_cancel(harness):
     corrected = harness.run(*join, new.peer_url, "--until", "added")
     assert corrected.code == 0, corrected
     assert "memberflow cancel" not in corrected.stdout + corrected.stderr, corrected
+
+
+def test_two_members_move_to_new_machines_and_keep_their_names(harness, tmp_path):
+    cluster = harness.cluster(fresh=True)
+    moved = {name: cluster.new_member() for name in ("etcd-2", "etcd-3")}
+    old = {member.name: member for member in cluster.members[:3]}
+
+    def apply(*names):
+        """Return the arguments of an apply in which these members have moved."""
+        members = old | {name: moved[name] for name in names}
+        file = tmp_path / "members.txt"
+        file.write_text("".join(f"{name}={member.peer_url}\n" for name, member in members.items()))
+        return "apply", cluster.name, "--from", str(file), "--prune", "--yes", "--env-dir", str(tmp_path)
+
+    both = harness.run(*apply("etcd-2", "etcd-3"))
+    assert both.code == 5, both
+    assert "change one entry at a time" in both.stderr, both
+    assert "stop" not in both.stderr, both
+
+    first = harness.run(*apply("etcd-2"))
+    assert "stop etcd on etcd-2" in first.stderr, first
+    assert harness.run(*suggested(first, "ok-to-stop"), "--min-uptime", "0s").code == 0
+    old["etcd-2"].kill()
+    eventually(lambda: "etcd-2 is down" in harness.run("status", cluster.name).stdout, "etcd-2 to be down")
+    too_early = harness.run(*apply("etcd-3"))
+    assert "keep etcd-3 running" in too_early.stderr, too_early
+
+    running = harness.command(*apply("etcd-2"))
+    eventually((tmp_path / "etcd-2.env").exists, "the member env")
+    moved["etcd-2"].start(read_env_file(tmp_path / "etcd-2.env"))
+    assert running.wait().code == 0
+    second = harness.run(*apply("etcd-2", "etcd-3"))
+    assert "stop etcd on etcd-3" in second.stderr, second
+
+
+def test_one_of_two_voters_is_replaced_in_two_steps_without_stopping_it(harness, tmp_path):
+    """These are also the steps of the runbook's NewMemberUnreachable."""
+    cluster = harness.cluster(2, fresh=True)
+    old = cluster.members[1]
+    old_id = cluster.id_of(old)
+    new = cluster.new_member()
+    in_place = harness.run("replace", cluster.name, old_id, old.name, "--peer-url", new.peer_url)
+    assert in_place.code == 5, in_place
+    assert f"keep {old.name} running" in in_place.stderr, in_place
+
+    assert harness.run("remove", cluster.name, old_id, "--force").code == 0
+    eventually(lambda: old.process.exit_code() is not None, "the removed member to exit")
+    file = tmp_path / "join.env"
+    join = harness.command("join", cluster.name, old.name, "--peer-url", new.peer_url, "--env-file", str(file))
+    eventually(file.exists, "the member env")
+    new.start(read_env_file(file))
+    assert join.wait().code == 0

@@ -24,14 +24,18 @@ from status_builders import (
 from memberflow.cli.run_change import describe_outcome
 from memberflow.clusters import parse_clusters_file
 from memberflow.membership.config.policy import Policy
+from memberflow.membership.desired_state import plan_changes
 from memberflow.membership.diagnosis.peers import member_update_command
 from memberflow.membership.diagnosis.wording import describe_voter_state, save_snapshot_command
+from memberflow.membership.model.verdicts import first_refusal
 from memberflow.membership.names import is_misspelling
 from memberflow.membership.reasons.codes import Code
 from memberflow.membership.reasons.documentation import Section
-from memberflow.membership.rules.cluster import check_voter_count
+from memberflow.membership.reasons.failures import Failure
+from memberflow.membership.rules.cluster import check_voter_count, diagnose
 from memberflow.membership.rules.guards import evaluate_stop
 from memberflow.membership.rules.stop import StopRequest
+from memberflow.payloads.apply import DesiredMember
 from memberflow.payloads.outcomes import Outcome
 from support.repository import ROOT
 
@@ -154,6 +158,75 @@ def test_refusal_to_remove_first_says_how_to_add_first():
     refusal = verdict_named("removal", replace_checks(cluster(3), replace_request(order="remove-first"), Policy()))
     assert "its own name and peer URLs" in refusal.hint
     assert "no `--order remove-first`" in refusal.hint
+
+
+def test_removal_that_would_lose_quorum_says_so_first_and_offers_no_force():
+    """`apply` agrees with the command."""
+    status = cluster(3, down=("3",))
+    desired = [DesiredMember(name=m.name, peer_urls=m.peer_urls) for m in (voter(1), voter(3))]
+    for checks in (
+        removal_checks(status, context(), "etcd-2"),
+        plan_changes("prod", status, desired, Policy(), prune=True).checks,
+    ):
+        refusal = first_refusal(checks)
+        assert refusal.code == Failure.TOO_FEW_VOTERS
+        assert refusal.message.index("would lose quorum") < refusal.message.index("min_voters")
+        assert refusal.hint.endswith("restore or replace etcd-3 first")
+
+
+@pytest.mark.parametrize(
+    ("status", "advice"),
+    [
+        (cluster(3), "stop etcd on etcd-2 once `memberflow ok-to-stop prod etcd-2` allows it"),
+        (cluster(2), "keep etcd-2 running, because the cluster needs it"),
+        (cluster(3, down=("3",)), "the cluster needs it for its quorum; restore or replace etcd-3 first"),
+        (cluster(3, disconnected=(("1", "3"), ("3", "1"))), "the cluster needs it"),
+        (cluster(3, down=("3",), unknown_voters=("3",)), "not known to be a quorum without it; add a reachable"),
+        (cluster(3, connectivity=None, health=None), "stop etcd on etcd-2"),
+    ],
+)
+def test_stop_is_advised_only_if_the_other_live_voters_are_a_quorum(status, advice):
+    assert (
+        advice in verdict_named("old member", replace_checks(status, replace_request("etcd-2", only_if_down=True))).hint
+    )
+
+
+def refusal_to_move(status, *numbers):
+    """Return the refusal of a list in which the voters with these numbers have new addresses."""
+    desired = [
+        DesiredMember(name=m.name, peer_urls=(f"http://10.0.1.{m.id}:2380",) if int(m.id) in numbers else m.peer_urls)
+        for m in status.voters
+    ]
+    return first_refusal(plan_changes("prod", status, desired, Policy(), prune=True).checks)
+
+
+@pytest.mark.parametrize("voters", [3, 5])
+def test_several_members_move_one_at_a_time(voters):
+    hint = refusal_to_move(cluster(voters), 2, 3).hint
+    assert "etcd-2 and etcd-3 are moving to new machines, change one entry at a time" in hint
+    assert "stop" not in hint
+
+
+def test_move_of_a_voter_that_cannot_be_shown_down_names_the_forced_replacement():
+    status = cluster(3, down=("2",), progress={})
+    assert (
+        "`memberflow replace prod 2 etcd-2 --peer-url http://10.0.1.2:2380 --force`" in refusal_to_move(status, 2).hint
+    )
+    forced = replace_request("2", "etcd-2", "http://10.0.1.2:2380", force=True)
+    assert first_refusal(replace_checks(status, forced, Policy())) is None
+
+
+@pytest.mark.parametrize(("others", "command"), [(2, "replace"), (3, "remove")])
+def test_advice_for_a_voter_that_never_started_is_not_refused(others, command):
+    status = cluster(others, replace(learner(""), is_learner=False), silent=("9",))
+    [warning] = diagnose(status, "prod", Policy(), {}, is_changing=False)
+    assert re.findall(r"memberflow (\w+)", warning.hint) == ["join", command]
+    if command == "remove":
+        assert first_refusal(removal_checks(status, context(), "9")) is None
+    else:
+        assert (
+            first_refusal(replace_checks(status, replace_request("9", "new", "http://10.0.1.1:2380"), Policy())) is None
+        )
 
 
 def test_replacement_does_not_call_its_own_learner_foreign():
