@@ -36,6 +36,10 @@ signal.signal(signal.SIGHUP, signal.SIG_DFL)
 _EXEMPT_HOSTS = os.environ.get("no_proxy") or os.environ.get("NO_PROXY")
 os.environ["no_proxy"] = ",".join(filter(None, (_EXEMPT_HOSTS, "127.0.0.1,localhost,.test")))
 
+# The commands under test would use the developer's default Temporal profile: its credentials, or even its server.
+if Path(os.environ.get("XDG_CONFIG_HOME") or "~/.config", "temporalio").expanduser().exists():
+    os.environ["XDG_CONFIG_HOME"] = "/nonexistent"
+
 # Test directories, slowest first. A slow file that starts last keeps one process busy while the others are idle.
 LONGEST_FIRST = ("guarantees", "sweep", "cluster", "deploy", "docker", "cli", "contract", "temporal", "etcd", "unit")
 

@@ -68,6 +68,17 @@ def clean_environment() -> dict[str, str]:
     return {k: v for k, v in os.environ.items() if not k.startswith(("TEMPORAL_", "MEMBERFLOW_", "ETCD_"))}
 
 
+def isolated_environment(home: Path) -> dict[str, str]:
+    """
+    Return an environment in which the Temporal CLI finds none of the user's settings, which are for other servers.
+
+    The CLI reads TEMPORAL_* variables, profiles under XDG_CONFIG_HOME or HOME, and an older env file under HOME. It
+    also needs USER and HOME, which an arbitrary container UID may lack. `home` need not exist.
+    """
+    overrides = {"HOME": str(home), "XDG_CONFIG_HOME": str(home / ".config")}
+    return {"USER": str(os.getuid()), **clean_environment(), **overrides}
+
+
 def start_python(
     *arguments: str, prefix: Sequence[str] = (), env: dict[str, str] | None = None, **options: Any
 ) -> subprocess.Popen[bytes]:

@@ -24,6 +24,7 @@ from pathlib import Path
 from typing import IO, TYPE_CHECKING
 
 from memberflow.client.errors import UNAVAILABLE, USAGE, CommandError
+from memberflow.local.processes import isolated_environment
 from memberflow.settings import cache_dir, own_environment
 
 if TYPE_CHECKING:
@@ -322,8 +323,7 @@ def _check_version(program: Program, path: Path) -> Version:
     try:
         if not path.exists():
             raise _Unavailable(f"{path} does not exist")
-        # Temporal exits if it cannot determine the user, as with an arbitrary container UID.
-        env = {"USER": str(os.getuid()), "HOME": "/", **os.environ}
+        env = isolated_environment(Path("/nonexistent"))
         output = subprocess.run(
             [path, "--version"], env=env, capture_output=True, timeout=_VERSION_TIMEOUT, check=False
         ).stdout

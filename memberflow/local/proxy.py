@@ -24,14 +24,13 @@ from urllib.parse import quote, urlsplit
 
 from memberflow.client.errors import FAILED, CommandError
 from memberflow.local.background import SupervisorInfo
-from memberflow.local.processes import clean_environment, exit_with_parent, free_port
+from memberflow.local.processes import exit_with_parent, free_port, isolated_environment
 from memberflow.local.temporal_server import (
     FAIRNESS,
     LOG_PREFIX,
     database_args,
     prepare_database,
     server_command,
-    server_environment,
 )
 
 # Retain closed workflows for 90 days instead of the default of one day.
@@ -74,7 +73,7 @@ async def serve(options: ProxyOptions) -> int:
     flags = (*database_args(directory), *FAIRNESS, *_DISABLE_HTTP_API, *_disable_news(cli, directory))
     command = server_command(cli, port, ui_port, *flags, "--ui-ip", ui_ip)
     server = await asyncio.create_subprocess_exec(
-        *command, env=server_environment(directory), stdout=subprocess.PIPE, stderr=subprocess.PIPE
+        *command, env=isolated_environment(directory), stdout=subprocess.PIPE, stderr=subprocess.PIPE
     )
     asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, server.terminate)
     assert server.stdout
@@ -82,7 +81,7 @@ async def serve(options: ProxyOptions) -> int:
     log_task = asyncio.create_task(_log_stream(server.stderr))
     if await server.stdout.readline():  # the server prints its first line once it is ready
         if marker.exists():  # the database is new
-            await _set_retention(cli, port)
+            await _set_retention(cli, port, directory)
             _remove_durably(marker)
         await _start_proxies(options, temporal=("127.0.0.1", port), ui=(ui_ip, ui_port))
         await server.stdout.read()
@@ -98,9 +97,11 @@ def _choose_ui_ip(*, is_isolated: bool) -> str:
     return f"127.{randbelow(256)}.{randbelow(256)}.{randbelow(254) + 1}"
 
 
-async def _set_retention(cli: str, port: int) -> None:
+async def _set_retention(cli: str, port: int, directory: Path) -> None:
     command = [cli, *_SET_RETENTION, "--address", f"127.0.0.1:{port}"]
-    result = await asyncio.to_thread(subprocess.run, command, env=clean_environment(), stderr=subprocess.PIPE)
+    result = await asyncio.to_thread(
+        subprocess.run, command, env=isolated_environment(directory), stderr=subprocess.PIPE
+    )
     _log(result.stderr)
     result.check_returncode()
 
@@ -126,7 +127,7 @@ async def _start_proxies(options: ProxyOptions, *, temporal: tuple[str, int], ui
 def _disable_news(cli: str, directory: Path) -> list[str]:
     """Return the flag that disables the UI's news feed. Versions that lack the flag have no news feed."""
     command = [cli, "server", "start-dev", "--help"]
-    usage = subprocess.run(command, env=server_environment(directory), capture_output=True, check=True).stdout
+    usage = subprocess.run(command, env=isolated_environment(directory), capture_output=True, check=True).stdout
     return [_DISABLE_NEWS] if _DISABLE_NEWS.encode() in usage else []
 
 

@@ -22,7 +22,7 @@ from pathlib import Path
 
 from memberflow.client.errors import DONE, FAILED, UNAVAILABLE, USAGE, CommandError
 from memberflow.local.background import READY, RETRY_HINT, SupervisorInfo, SupervisorOptions, find
-from memberflow.local.processes import clean_environment, start_python
+from memberflow.local.processes import isolated_environment, start_python
 from memberflow.local.temporal_server import LOG_PREFIX, SQLITE_CORRUPTION_CODES, quarantine_database
 from memberflow.settings import task_queue
 
@@ -195,8 +195,9 @@ class Supervisor:
         cutoff = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(time.time() - self.idle_timeout))
         query = f"WorkflowType != 'ClusterLock' AND (CloseTime IS NULL OR CloseTime > '{cutoff}')"
         command = [self.info["temporal_cli"], "workflow", "count", "--query", query, "--address", self.info["address"]]
+        env = isolated_environment(self.directory)
         try:
-            result = subprocess.run(command, env=clean_environment(), capture_output=True, timeout=30, check=False)
+            result = subprocess.run(command, env=env, capture_output=True, timeout=30, check=False)
         except (OSError, subprocess.TimeoutExpired) as error:  # the cache may have been cleared
             print(f"cannot check for open changes, so the dev server keeps running: {error}", flush=True)
             return True

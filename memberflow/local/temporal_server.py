@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import re
 from dataclasses import replace
 from pathlib import Path
@@ -86,8 +85,3 @@ def quarantine_database(directory: Path) -> Path:
     for file in directory.glob(f"{DATABASE}*"):
         file.replace(quarantine / file.name)
     return quarantine
-
-
-def server_environment(directory: Path) -> dict[str, str]:
-    """Return the server's environment. It needs USER and HOME, which an arbitrary container UID may lack."""
-    return {"USER": str(os.getuid()), "HOME": str(directory), **os.environ}

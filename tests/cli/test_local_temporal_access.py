@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 from machine import Machine
 
-from memberflow.local.processes import free_port
+from memberflow.local.processes import free_port, isolated_environment
 from support.harness.command import eventually
 from support.harness.dev_server import temporal_cli
 from support.harness.etcd_tools import require_root
@@ -66,7 +66,7 @@ def http_request(address, method, path, **headers):
 def count_workflows(machine, *command):
     """Run `temporal workflow count` against the Unix socket."""
     args = [*command, "workflow", "count", "--address", machine.supervisor_info()["address"]]
-    env = {**machine.env, "HOME": "/nowhere"}  # another user cannot read our home directory
+    env = isolated_environment(Path("/nonexistent"))  # another user cannot read our home directory
     return subprocess.run(args, env=env, capture_output=True, text=True, timeout=60, check=False)
 
 

@@ -156,6 +156,26 @@ def test_dev_server_stops_when_idle(harness, machine):
     eventually(lambda: not machine.is_locked(), "the idle shutdown")
 
 
+@pytest.mark.filterwarnings("ignore:subprocess .* is still running")
+def test_dev_server_ignores_the_users_temporal_configuration(machine, tmp_path, monkeypatch):
+    """Any of these would break a run of the Temporal CLI, the last of which is the idle check."""
+    for directory in (tmp_path / ".config" / "temporalio", tmp_path / "xdg" / "temporalio"):
+        directory.mkdir(parents=True)
+        (directory / "temporal.toml").write_text('[profile.default]\napi_key = "key"\nnamespace = "team"\n')
+        (directory / "temporal.yaml").write_text("env: [")
+    monkeypatch.setenv("MEMBERFLOW_TEMPORAL_CLI", temporal_cli())
+    monkeypatch.setenv("HOME", str(tmp_path))
+    monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path / "xdg"))
+    monkeypatch.setenv("TEMPORAL_TLS", "true")
+    monkeypatch.setenv("TEMPORAL_ENV", "missing")
+    machine.write_clusters_file()
+    background = start(machine.directory, Path(machine.env["MEMBERFLOW_CLUSTERS"]), print, idle=2.0)
+    result = machine.run("changes", "prod", XDG_CONFIG_HOME=str(tmp_path / "xdg"), TEMPORAL_TLS="true")
+    background.connection.close()
+    assert result.code == 0, result
+    eventually(lambda: not machine.is_locked(), "the idle shutdown")
+
+
 def test_up_restarts_killed_processes_until_interrupted(harness, machine):
     harness.cluster()
     up = machine.command("up")

@@ -5,9 +5,11 @@ from __future__ import annotations
 import re
 import shlex
 import subprocess
+from pathlib import Path
 
 import pytest
 
+from memberflow.local.processes import isolated_environment
 from support.harness.dev_server import temporal_cli
 from support.repository import ROOT
 
@@ -26,7 +28,8 @@ def documented_commands():
 
 
 def run_temporal(*words):
-    return subprocess.run([temporal_cli(), *words], capture_output=True, text=True, timeout=60, check=False)
+    env = isolated_environment(Path("/nonexistent"))
+    return subprocess.run([temporal_cli(), *words], env=env, capture_output=True, text=True, timeout=60, check=False)
 
 
 @pytest.mark.parametrize(("page", "command"), list(documented_commands()))

@@ -15,9 +15,9 @@ from temporalio.runtime import Runtime
 from temporalio.service import RPCError
 
 from memberflow.client.converter import DATA_CONVERTER
-from memberflow.local.processes import ChildProcess, free_port
+from memberflow.local.processes import ChildProcess, free_port, isolated_environment
 from memberflow.local.programs import TEMPORAL, find_program
-from memberflow.local.temporal_server import database_args, server_command, server_environment
+from memberflow.local.temporal_server import database_args, server_command
 
 
 @cache
@@ -69,7 +69,7 @@ class DevServer:
         """Start the server without waiting for it."""
         database = database_args(self.directory) if self.persistent else ()
         command = server_command(temporal_cli(), self.port, self.ui_port, *database, *self.extra_args)
-        self.process = ChildProcess(command, self.directory / "temporal.log", server_environment(self.directory))
+        self.process = ChildProcess(command, self.directory / "temporal.log", isolated_environment(self.directory))
         return self.process
 
     async def stop(self) -> None:
