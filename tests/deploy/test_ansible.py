@@ -237,6 +237,8 @@ def test_playbook_requires_a_unit_with_exec(ansible, host, harness):
     playbook.unit.exec_start.write_text(playbook.unit.etcd_command)
     failed = playbook.run()
     assert failed.code == 2, failed
+    assert "etcd.service does not start etcd through" in failed.stdout, failed
+    assert f"memberflow exec {cluster.name} --" in failed.stdout, failed
     assert len(cluster.member_list()) == 3, failed
     assert not playbook.unit.pid_file.exists(), failed
 

@@ -1,11 +1,21 @@
 # Check the host before changing the cluster. Without memberflow, an etcd that has no data would found its own cluster.
-- name: Check that the etcd unit uses memberflow exec
+- name: Read the etcd unit
   ansible.builtin.systemd_service:
     name: "{{ member_service }}"
     daemon_reload: true
   become: true
   register: member_unit
-  failed_when: "'memberflow exec' not in member_unit.status.ExecStart | default('')"
+  when: member_state == "present"
+
+- name: Check that the etcd unit uses memberflow exec
+  ansible.builtin.assert:
+    that: "'memberflow exec' in member_unit.status.ExecStart | default('')"
+    quiet: true
+    fail_msg: >-
+      {{ member_service }} does not start etcd through `memberflow exec`, which this role requires.
+      Prefix its ExecStart with `memberflow exec {{ member_cluster }} --` (see memberflow's docs/exec.md),
+      or use the memberflow.etcd.member module instead of the role (see docs/provisioning.md).
+      If etcd's unit has another name, set `member_service`.
   when: member_state == "present"
 
 - name: Add or remove the member
