@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from os.path import realpath
 from pathlib import Path
@@ -18,6 +18,8 @@ if TYPE_CHECKING:
 
 # The array of an `endpoints` key in TOML. Its strings and comments may contain brackets.
 _ENDPOINTS_ARRAY = re.compile(r"""endpoints["']?\s*=\s*(\[(?:"[^"]*"|'[^']*'|#[^\n]*\n|[\s,])*\])""")
+# A string, a comment or a comma in that array.
+_ARRAY_TOKEN = re.compile(r""""[^"]*"|'[^']*'|#[^\n]*|,""")
 # A key that every entry has. The group is what precedes it: indentation, or the first parts of a dotted key.
 _REQUIRED_KEY = re.compile(r"""([\w.'" \t-]*?)["']?(?:endpoints|discovery_srv)["']?\s*=""")
 
@@ -110,7 +112,13 @@ class ClusterEntry:
 
     def set_endpoints(self, endpoints: tuple[str, ...]) -> None:
         """Rewrite the table's `endpoints`, and nothing else. Raises CommandError with USAGE."""
-        self._set("endpoints", list(endpoints), _endpoints_edits(self._written or "", endpoints))
+        edits = _endpoints_edits(self._written or "", lambda _: json.dumps(endpoints))
+        self._set("endpoints", list(endpoints), edits)
+
+    def add_endpoints(self, endpoints: tuple[str, ...]) -> None:
+        """Append to the table's original `endpoints`, and keep their comments. Raises CommandError with USAGE."""
+        edits = _endpoints_edits(self._written or "", lambda array: _extend_array(array, endpoints))
+        self._set("endpoints", [*self.original_endpoints, *endpoints], edits)
 
     def add_cluster_id(self, cluster_id: str) -> None:
         """Insert `cluster_id` into the table, which must have none. Raises CommandError with USAGE."""
@@ -152,11 +160,22 @@ class ClusterEntry:
         self._written = text
 
 
-def _endpoints_edits(text: str, endpoints: tuple[str, ...]) -> Iterator[str]:
-    """Yield a copy of `text` for each array that may be the table's `endpoints`, with that array replaced."""
+def _endpoints_edits(text: str, edit: Callable[[str], str]) -> Iterator[str]:
+    """Yield a copy of `text` for each array that may be the table's `endpoints`, with `edit` applied to that array."""
     for match in _ENDPOINTS_ARRAY.finditer(text):
         array_start, array_end = match.span(1)
-        yield text[:array_start] + json.dumps(endpoints) + text[array_end:]
+        yield text[:array_start] + edit(match[1]) + text[array_end:]
+
+
+def _extend_array(array: str, values: tuple[str, ...]) -> str:
+    """Return the text of a TOML array of strings with `values` appended."""
+    head = array.removesuffix("]").rstrip(" \t")
+    tokens = [token for token in _ARRAY_TOKEN.finditer(head) if not token[0].startswith("#")]
+    if tokens and tokens[-1][0] != ",":
+        end = tokens[-1].end()
+        head = f"{head[:end]},{head[end:]}"
+    added = ", ".join(map(json.dumps, values))
+    return f"{head}  {added},\n]" if head.endswith("\n") else f"{head} {added}]"
 
 
 def _cluster_id_edits(text: str, cluster_id: str) -> Iterator[str]:

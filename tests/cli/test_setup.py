@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import re
 import tomllib
+from pathlib import Path
 
 import pytest
 from machine import Machine
@@ -113,12 +114,22 @@ def test_failed_setup_restores_clusters_file(machine, cluster):
     assert machine.file.read_text().startswith("# ours\n\n[clusters.prod]\n")
 
 
+@pytest.mark.parametrize("user", ["root:wrong", ""], ids=["wrong password", "no user"])
+def test_rejected_login_hint_points_to_etcdctl_variables(machine, user):
+    """The entry has been removed again, so the hint must not refer to it."""
+    result = machine.run("setup", "prod", ETCDCTL_USER=user)
+    assert result.code == 1, result
+    assert "Next: check the user and password in the ETCDCTL_* variables" in result.stderr, result
+    assert "clusters file" not in result.stderr, result
+
+
 def test_missing_client_certificate_hint_points_to_etcdctl_variables(machine):
     """The entry has been removed again, so the hint must not refer to it."""
     result = machine.run("setup", "prod", ETCDCTL_CERT="", ETCDCTL_KEY="")
     assert result.code == 1, result
     assert "the server requires a client certificate" in result.stderr, result
     assert "Next: check the endpoints and certificates in the ETCDCTL_* variables" in result.stderr, result
+    assert "clusters file" not in result.stderr, result
 
 
 def test_unreachable_existing_entry_suggests_etcdctl_endpoints(machine, cluster):
@@ -272,6 +283,42 @@ def test_refresh_drops_removed_member_and_keeps_dead_one(harness):
             assert (f"Recorded its cluster ID, {cluster_id}." in result.stdout) is not is_one_down, result
     finally:
         machine.destroy()
+
+
+def test_setup_deletes_nothing_from_an_entry_without_cluster_id(harness):
+    """Only --refresh drops an endpoint that points to no member."""
+    cluster, machine = harness.cluster(), Machine(harness)
+    first, planned = cluster.endpoints()[0], f"http://127.0.0.1:{free_port()}"
+    listed = f'endpoints = [\n  "{first}",  # rack 1\n  "{planned}",  # not built yet\n'
+    machine.write_clusters_file(f"{listed}]")
+    file = Path(machine.env["MEMBERFLOW_CLUSTERS"])
+    try:
+        result = machine.run("setup", "prod")
+        text = file.read_text()
+    finally:
+        machine.destroy()
+    assert result.code == 0, result
+    assert listed in text
+    entry = tomllib.loads(text)["clusters"]["prod"]
+    assert sorted(entry["endpoints"]) == sorted([*cluster.endpoints(), planned])
+    assert f"Recorded its cluster ID, {entry['cluster_id']}." in result.stdout, result
+
+
+@pytest.mark.parametrize(
+    ("before", "after"),
+    [
+        ('["http://a:1"]', '["http://a:1", NEW]'),
+        ("[ 'http://a:1', ]", "[ 'http://a:1', NEW]"),
+        ('[\n  "http://a:1"  # "b", [c]\n]', '[\n  "http://a:1",  # "b", [c]\n  NEW,\n]'),
+        ('[\n  "http://a:1",\n  # "http://b:1",\n]', '[\n  "http://a:1",\n  # "http://b:1",\n  NEW,\n]'),
+    ],
+    ids=["one line", "trailing comma", "comment", "commented out"],
+)
+def test_endpoints_are_added_without_deleting_comments(tmp_path, before, after):
+    file = tmp_path / "clusters.toml"
+    file.write_text(text := f"[clusters.prod]\nendpoints = {before}\n")
+    ClusterEntry(file, "prod", text, None).add_endpoints(("http://c:1", "http://d:1"))
+    assert file.read_text() == text.replace(before, after.replace("NEW", '"http://c:1", "http://d:1"'))
 
 
 @pytest.mark.parametrize(

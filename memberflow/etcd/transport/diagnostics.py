@@ -61,7 +61,7 @@ _SELF_EXPLANATORY = (
 )
 
 _EXPECTS_TLS = "the endpoint expects TLS; use https://"
-_NO_CA = "the member uses TLS, but this cluster has http endpoints and no ca in the clusters file"
+_NO_CA = "the member uses TLS, but this cluster has http endpoints and no ca"
 _USE_CLIENT_URL = "use the member's client URL (port 2379 by default)"
 _PEER_PORT = 2380
 _AUTO_TLS = (
@@ -225,7 +225,7 @@ def _key_usage_cause(certificate: x509.Certificate) -> str | None:
 def _client_cause(config: ConnectionConfig, error: Exception) -> str:
     """Explain a handshake that the server rejected. The cause is nearly always the client certificate."""
     if config.cert is None:
-        return "the server requires a client certificate; set cert and key for this cluster in the clusters file"
+        return "the server requires a client certificate, but no cert and key are configured for this cluster"
     reports = [report for report in inspect_files(config) if report.key in ("cert", "key")]
     problems = [f"{report.path}: {report.problem}" for report in reports if report.problem]
     if not problems:
