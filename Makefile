@@ -157,10 +157,18 @@ sbom: $(UV)
 verify-pins: $(UV)
 	PYTHONPATH=tests $(RUN) python -m tools.verify_pins
 
+# The first interpreter that can install uv. On RHEL 9 and Ubuntu 22.04, python3 is too old, and a newer one has only
+# its versioned name. uv looks for those names by itself.
+BOOTSTRAP_PYTHON = $(shell for python in python3 python3.14 python3.13 python3.12 python3.11; do \
+	$$python -c 'import sys, ensurepip, venv; sys.exit(sys.version_info < (3, 11))' 2>/dev/null && echo $$python && break; \
+	done)
+
 # If uv is not on PATH, install it from PyPI into this checkout.
 .uv/bin/uv: deploy/uv.txt
-	@python3 -c 'import sys, ensurepip, venv; sys.exit(sys.version_info < (3, 11))' 2>/dev/null || { echo \
-		"Error: installing uv requires Python 3.11 or later with venv and pip. On Debian or Ubuntu, run:" \
-		"apt-get install python3 python3-venv ca-certificates" >&2; exit 1; }
-	python3 -m venv --clear .uv
+	@test -n "$(BOOTSTRAP_PYTHON)" || { printf '%s\n' \
+		"Error: installing uv requires Python 3.11 or later with venv and pip. To install it, run:" \
+		"  Debian, Ubuntu:  apt-get install python3 python3-venv ca-certificates" \
+		"  Ubuntu 22.04:    apt-get install python3.11-venv ca-certificates" \
+		"  RHEL 9:          dnf install python3.11" >&2; exit 1; }
+	$(BOOTSTRAP_PYTHON) -m venv --clear .uv
 	.uv/bin/python -m pip install --quiet --disable-pip-version-check --require-hashes --requirement deploy/uv.txt

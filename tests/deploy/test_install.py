@@ -509,6 +509,17 @@ def test_make_names_missing_debian_packages(checkout, fresh_env, missing):
     assert not (checkout / ".uv").exists()
 
 
+def test_make_finds_python_under_its_versioned_name(checkout, fresh_env):
+    """On RHEL 9 and Ubuntu 22.04, python3 is too old, and python3.11 is a separate package."""
+    programs = checkout / "bin"
+    programs.mkdir()
+    (programs / "python3").symlink_to(shutil.which("false"))
+    (programs / f"python3.{sys.version_info.minor}").symlink_to(sys._base_executable)
+    result = run("make", ".uv/bin/uv", env={**fresh_env, "PATH": f"{programs}:{SYSTEM_PATH}"}, cwd=checkout)
+    assert result.code == 0, result
+    assert run(checkout / ".uv" / "bin" / "uv", "--version", env=fresh_env).code == 0
+
+
 def test_failed_upgrade_keeps_temporal_cli_of_previous_installation(tmp_path):
     """uv leaves the previous installation in place if it cannot get the dependencies, as without a network."""
     temporal = tmp_path / "lib/memberflow/memberflow/libexec/temporal"
