@@ -61,7 +61,7 @@ def test_wait_for_blocked_leader_names_the_way_out(harness):
         harness.wait_for_code(workflow_id, Code.MEMBER_STALLED)
         assert "outdated member list" in harness.waiting_for(workflow_id)
         [change] = harness.run("status", cluster.name, "--json").json["changes"]
-        assert change["hint"].endswith(f"stop etcd on {leader.name}")
+        assert f"stop etcd on {leader.name}" in change["hint"]
         leader.process.send(signal.SIGKILL)
     assert_replaced(replacement)
     assert cluster.accepted_methods() == ["MemberRemove", "MemberAdd", "MemberPromote"]

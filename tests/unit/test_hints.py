@@ -26,13 +26,16 @@ from memberflow.clusters import parse_clusters_file
 from memberflow.membership.config.policy import Policy
 from memberflow.membership.desired_state import plan_changes
 from memberflow.membership.diagnosis.peers import member_update_command
+from memberflow.membership.diagnosis.stop_advice import advise_stop
 from memberflow.membership.diagnosis.wording import describe_voter_state, save_snapshot_command
+from memberflow.membership.model.status import BlockedBy
 from memberflow.membership.model.verdicts import first_refusal
 from memberflow.membership.names import is_misspelling
 from memberflow.membership.reasons.codes import Code
 from memberflow.membership.reasons.documentation import Section
 from memberflow.membership.reasons.failures import Failure
 from memberflow.membership.rules.cluster import check_voter_count, diagnose
+from memberflow.membership.rules.common_guards import wait_if_unstable
 from memberflow.membership.rules.guards import evaluate_stop
 from memberflow.membership.rules.stop import StopRequest
 from memberflow.payloads.apply import DesiredMember
@@ -189,6 +192,18 @@ def test_stop_is_advised_only_if_the_other_live_voters_are_a_quorum(status, advi
     assert (
         advice in verdict_named("old member", replace_checks(status, replace_request("etcd-2", only_if_down=True))).hint
     )
+
+
+def test_wait_for_a_blocked_leader_says_which_evidence_its_advice_lacks():
+    status = cluster(3, blocked={"1": BlockedBy.OTHER})
+    assert wait_if_unstable(status).hint.endswith("stop etcd on etcd-1")
+    unchecked = wait_if_unstable(replace(status, connectivity=None, health=None))
+    assert unchecked.hint.endswith("stop etcd on etcd-1, unless `memberflow status` warns about another voter")
+
+
+def test_good_copy_is_not_blamed_for_a_diverged_voter():
+    status = cluster(3, revisions={"1": 9, "2": 5, "3": 9}, revision_conflicts=(("2", "1"), ("2", "3")))
+    assert advise_stop(status, voter(1)).text.endswith("restore or replace etcd-2 first")
 
 
 def refusal_to_move(status, *numbers):

@@ -36,6 +36,8 @@ def advise_stop(status: ClusterStatus, member: Member, *, ok_to_stop_cluster: st
         text = f"stop etcd on {name}"
         if ok_to_stop_cluster:
             text += f" once `{format_command('ok-to-stop', ok_to_stop_cluster, selector_of(member))}` allows it"
+        elif status.connectivity is None or status.health is None:  # a wait may precede those checks
+            text += ", unless `memberflow status` warns about another voter"
         return StopAdvice(text, is_safe=True)
 
     possibly_live = [m for m in status.voters_in(State.UNKNOWN, State.UP_VIA_LEADER) if m != member]
@@ -43,9 +45,8 @@ def advise_stop(status: ClusterStatus, member: Member, *, ok_to_stop_cluster: st
         text = f"keep {name} running for now, because the other voters are not known to be a quorum without it"
     else:
         text = f"keep {name} running, because the cluster needs it for its quorum"
-    others = status.without(member.id)
-    if others.live_voters != others.voters:
-        text += f"; {hint_for_other_voters(others)}"
+    if any(m != member and m not in status.live_voters for m in status.voters):
+        text += f"; {hint_for_other_voters(status, member.id)}"
     return StopAdvice(text, is_safe=False)
 
 

@@ -114,7 +114,10 @@ def describe_stalled_voter(cluster: str, status: ClusterStatus, voter: Member) -
     """Return the warning about a voter that is stalled, or is being defragmented."""
     hint = f"check its disk, or replace it: `{replace_command(cluster, voter.id)}`"
     if status.state(voter) is State.DEFRAGMENTING:
-        hint = "wait for the defragmentation to finish. If it never does, check the member's disk and restart it"
+        hint = (
+            "wait for the defragmentation to finish. If it never does, check the member's disk, and restart it once "
+            f"`{format_command('ok-to-stop', cluster, selector_of(voter))}` allows it"
+        )
     return Warn(describe_voter_state(status, voter), hint, code=Code.MEMBER_STALLED)
 
 
@@ -252,11 +255,17 @@ def hint_for_down_voters(status: ClusterStatus, default_hint: str) -> str:
     return f"{default_hint}; {endpoints_hint}" if status.voters_in(*FAILED_STATES) else endpoints_hint
 
 
-def hint_for_other_voters(others: ClusterStatus) -> str:
-    """Return how to make the cluster independent of one voter. `others` is the status without that voter."""
-    failed = join_words(sorted(m.name_or_id for m in others.voters_in(*FAILED_STATES)))
-    remedy = f"restore or replace {failed}" if failed else "restore the other voters and their connections"
-    return hint_for_down_voters(others, f"{remedy} first")
+def hint_for_other_voters(status: ClusterStatus, *member_ids: str) -> str:
+    """Return what the other voters need in order to be a quorum without these members."""
+    failed = [m for m in status.voters_in(*FAILED_STATES) if m.id not in member_ids]
+    others = status.without(*member_ids)
+    if failed:
+        remedy = f"restore or replace {join_words(sorted(m.name_or_id for m in failed))} first"
+    elif others.voters_in(State.DEFRAGMENTING):
+        remedy = "wait for the defragmentation to finish"
+    else:
+        remedy = "restore the other voters and their connections first"
+    return hint_for_down_voters(others, remedy)
 
 
 def hint_for_undecidable_voter(status: ClusterStatus, voter: Member, forced_command: str) -> str:

@@ -22,8 +22,10 @@ def find_health_problem(status: ClusterStatus, request: StopRequest) -> Reason |
     Learners do not matter. The request's `assume_connected` excuses the voters whose `/metrics` is unavailable. A voter
     must also have its `min_uptime`, if its uptime is known: one in a crash loop looks healthy between two crashes.
     """
-    if problem := blocking_alarm(status, request.cluster) or wait_if_unstable(status):
-        return problem
+    if alarm := blocking_alarm(status, request.cluster):
+        return alarm
+    if wait := wait_if_unstable(status):
+        return Reason(wait.message, code=wait.code)  # its hint is for an open change
     if unhealthy := describe_unhealthy_voters(status):
         return Reason(unhealthy, code=Code.VOTERS_DIVERGED if status.diverged else unhealthy_voters_code(status))
     if unchecked := [m.name for m in status.voters if status.state(m) is not State.HEALTHY]:
