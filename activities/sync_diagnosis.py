@@ -6,9 +6,11 @@ from collections.abc import Callable
 from dataclasses import replace
 
 from memberflow.membership.config.allow import Allow
+from memberflow.membership.diagnosis.peers import advise_on_name_resolution
 from memberflow.membership.diagnosis.startup import diagnose_not_started
+from memberflow.membership.diagnosis.wording import describe_copied_client_url, hint_for_endpoints
 from memberflow.membership.etcd import Etcd
-from memberflow.membership.model.status import ClusterStatus, RaftState
+from memberflow.membership.model.status import ClusterStatus, RaftState, copied_client_urls
 from memberflow.membership.model.verdicts import StepContext, Wait
 from memberflow.membership.reasons.codes import Code
 from memberflow.membership.reasons.errors import MemberflowError
@@ -140,6 +142,7 @@ class SnapshotDiagnosis:
             f"check that {leader_name} can reach {self._context.peer_urls[0]}, including with large packets (MTU), "
             f"and that {learner_name} has free disk space"
         )
+        advice += advise_on_name_resolution(self._context.peer_urls[0], leader_name)
         if self._fails_slowly:
             return (
                 f"{learner_name} exits partway through its snapshot every {self._failure_interval:.0f}s. systemd "

@@ -55,13 +55,19 @@ def _warn_unreachable_peer_url(member: Member, peers: list[Member], *, from_all_
     """Warn about a member that `peers` cannot dial. It appears healthy, because it dials them itself."""
     peer_names = join_words(peer.name_or_id for peer in peers)
     message = f"{peer_names} cannot reach {member.name_or_id} at its peer URL {member.peer_urls[0]}"
+    check_dns = advise_on_name_resolution(member.peer_urls[0], peer_names)
     if not from_all_peers:
-        hint = f"open that port to {peer_names}"
-    elif member.is_learner:  # MemberUpdate would turn it into a voter, but only in the member lists (etcd#21694)
-        hint = "open that port or, if the member's address has changed, remove it and join it again"
-    else:
-        hint = f"open that port or, if the member's address has changed, run `{member_update_command(member)}`"
+        return Warn(message, f"open that port to {peer_names}{check_dns}", code=Code.PEERS_DISCONNECTED)
+    # MemberUpdate would turn a learner into a voter, but only in the member lists (etcd#21694).
+    move = "remove it and join it again" if member.is_learner else f"run `{member_update_command(member)}`"
+    hint = f"open that port, and check its --listen-peer-urls{check_dns}. If the member's address has changed, {move}"
     return Warn(message, hint, code=Code.PEERS_DISCONNECTED)
+
+
+def advise_on_name_resolution(peer_url: str, peers: str) -> str:
+    """Return a clause to append to the advice for `peers` that cannot dial a URL. Empty if it has an IP address."""
+    address = try_parse_url(peer_url)
+    return f"; also check that {peers} can resolve {address.host}" if address and not address.ip else ""
 
 
 def member_update_command(voter: Member) -> str:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from memberflow.membership.diagnosis.peers import advise_on_name_resolution
 from memberflow.membership.model.member_env import member_list_source
 from memberflow.membership.model.status import ClusterStatus, RaftState
 from memberflow.membership.model.verdicts import StepContext
@@ -12,6 +13,9 @@ from memberflow.membership.reasons.etcd_errors import Kind, has_kind
 from memberflow.membership.reasons.lists import join_sentences
 from memberflow.membership.reasons.reason import Reason
 
+# The ID of every cluster that etcd founds without --initial-* flags, as at a package's first start. etcd derives it
+# from the peer URL http://localhost:2380 and the token `etcd-cluster`.
+_DEFAULT_CLUSTER_ID = "cdf818194e3a8c32"
 # What the leader's Raft progress state means for a member that has not started.
 _LEADER_VIEW_BY_STATE: dict[str, str] = {
     RaftState.PROBE: "the leader gets no response from it",
@@ -43,6 +47,19 @@ def diagnose_not_started(
     `probe_result` is the cluster ID reported at the member's peer URLs, or the error from probing them. `issuers` holds
     the issuer of the member's peer certificate and that of a voter's; each is empty if no certificate was presented.
     """
+    diagnosis = _diagnose_probe_result(status, context, probe_result)
+    member_issuer, voter_issuer = issuers
+    if not member_issuer or not voter_issuer or member_issuer == voter_issuer:
+        return diagnosis
+    # This need not be the cause: a certificate from a second intermediate CA is valid.
+    return Reason(
+        f"{diagnosis.message}. Its peer certificate was issued by {member_issuer}, but the voters' certificates by "
+        f"{voter_issuer}",
+        f"{diagnosis.hint}\nIf the voters do not trust that issuer, restart it with a certificate from the voters' CA",
+    )
+
+
+def _diagnose_probe_result(status: ClusterStatus, context: StepContext, probe_result: str | MemberflowError) -> Reason:
     variables = describe_variables(context.cluster, context.name)
     config_file = (
         "If etcd reads a --config-file, it ignores the variables: put the output of "
@@ -50,14 +67,11 @@ def diagnose_not_started(
     )
     start_afresh = f"empty its data directory and restart it with {variables}\n{config_file}"
     check_connection = "check that the voters can reach this URL and trust its certificate"
+    check_connection += advise_on_name_resolution(context.peer_urls[0], "they")
     leader_view = "the leader reports no progress for it"
     if progress := status.progress.get(context.member_id):
         leader_view = _LEADER_VIEW_BY_STATE.get(progress.state, f"the leader reports it as {progress.state}")
 
-    member_issuer, voter_issuer = issuers
-    if voter_issuer and member_issuer != voter_issuer:
-        message = f"its peer certificate was issued by {member_issuer}, but the voters' certificates by {voter_issuer}"
-        return Reason(message, "give it a certificate from the voters' CA and restart it")
     if has_kind(probe_result, Kind.ClientCertRequired):
         message = f"a server is listening at its peer URL, but {leader_view}. It has probably formed its own cluster"
         return Reason(message, f"{start_afresh}\nIf it already has these settings, {check_connection}")
@@ -80,7 +94,12 @@ def diagnose_not_started(
             "without its ETCD_* variables"
         )
         return Reason(message, start_afresh)
-    return Reason(f"it responds to this worker at its peer URL, and {leader_view}", check_connection)
+    # Two clusters have the same ID if they were founded with the same peer URLs and token.
+    message = f"it responds to this worker at its peer URL, and {leader_view}"
+    if probe_result == _DEFAULT_CLUSTER_ID:
+        message += ". It has etcd's default cluster ID, as the voters do, so it probably runs with old data"
+        return Reason(message, f"{start_afresh}\nIf it was started that way, {check_connection}")
+    return Reason(message, f"{check_connection}\nIf etcd has run there before, {start_afresh}")
 
 
 def _advice_on_exit(status: ClusterStatus, context: StepContext) -> Iterator[str]:
