@@ -176,6 +176,20 @@ def explain_unresponsive_learner(result: StatusCheckResult, wait: Wait, member_i
         for check in result.unfit
         if check.verdict.code == Code.CLIENT_URL_UNUSABLE
     ]
+    problems += _describe_copied_client_urls(result.status, member_id)
     if not problems or wait.phase != "replicating" or member_id in result.status.statuses:
         return wait
     return replace(wait, message=f"the learner is not responding: {'; '.join(problems)}", code=Code.CLIENT_URL_UNUSABLE)
+
+
+def _describe_copied_client_urls(status: ClusterStatus, learner_id: str) -> list[str]:
+    """Describe the learner's copied client URLs. They do not hold its promotion if `endpoints` leads to it."""
+    learner = status.member(learner_id)
+    if learner is None:
+        return []
+    hint = (
+        "restart the learner with its own --advertise-client-urls or, if that URL is intended, "
+        f"{hint_for_endpoints(learner.name)}"
+    )
+    copied = (url for url in copied_client_urls(status.members) if url in learner.client_urls)
+    return [f"{describe_copied_client_url(url, status.members)} ({hint})" for url in copied]

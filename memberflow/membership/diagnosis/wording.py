@@ -86,6 +86,22 @@ def hint_for_foreign_learner(cluster: str, status: ClusterStatus, learner: Membe
     return f"promote it with `memberflow join {cluster} {learner.name}`" if is_valid_name(learner.name) else remove_hint
 
 
+def describe_name_mismatch(
+    cluster: str, status: ClusterStatus, member: Member, name: str, peer_urls: Iterable[str]
+) -> Warn:
+    """Return the warning about a member that was requested as `name`, and has published another name at its start."""
+    hint = f"if that is a mistake, set its --name to {name}, which takes effect at its next start"
+    if not status.is_running(member):
+        command = replace_command(cluster, member.id, name, peer_urls)
+        hint = f"if the machine was reinstalled, replace the member: `{command}`"
+    return Warn(f"{name} is in the cluster under a different name, as {member.label}", hint, code=Code.NAME_MISMATCH)
+
+
+def describe_copied_client_url(url: str, members: Iterable[Member]) -> str:
+    """Describe one of `copied_client_urls`."""
+    return f"{join_words(sorted(m.name for m in members if url in m.client_urls))} advertise the same client URL, {url}"
+
+
 def leave_to_change(warning: Warn, change: str | None) -> Warn:
     """Name the open change that deals with a warning, such as "the join of etcd-4", instead of giving advice."""
     return replace(warning, message=f"{warning.message}; {change} is in progress", hint="") if change else warning

@@ -53,6 +53,10 @@ class Code(StrEnum):
     PEER_CONNECTIVITY_UNKNOWN = "PeerConnectivityUnknown"
     #: Some members use http peer URLs while others use https.
     MIXED_PEER_SCHEMES = "MixedPeerSchemes"
+    #: Several members have the same name, so commands can select them only by ID.
+    NAME_REPEATED = "NameRepeated"
+    #: A member advertises the client URL of another member instead of its own.
+    CLIENT_URL_REPEATED = "ClientURLRepeated"
     #: etcd lists a member that was removed earlier (etcd#20967).
     ZOMBIE_LISTED = "ZombieListed"
     #: A member runs with `--force-new-cluster`, so its next restart would drop all other members.
@@ -72,7 +76,7 @@ class Code(StrEnum):
 
     #: The new member's peer URL is probably wrong: a loopback address, or etcd's client port.
     SUSPICIOUS_PEER_URL = "SuspiciousPeerURL"
-    #: The member is already in the cluster under a different name.
+    #: The member is in the cluster under a different name than requested.
     NAME_MISMATCH = "NameMismatch"
     #: It cannot be determined whether the old member is running.
     OLD_MEMBER_STATE_UNKNOWN = "OldMemberStateUnknown"
