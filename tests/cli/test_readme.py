@@ -105,7 +105,7 @@ def test_output_matches_readme(machine, cluster):
 
 
 def run_pipeline(machine, new_member):
-    """Run the README's pipeline. `scp` copies within the directory, and `ssh` tells the test to start etcd."""
+    """Run the README's pipeline twice. `scp` copies within the directory, and `ssh` tells the test to start etcd."""
     [pipeline] = re.findall(r"^```sh\n([^`]*--json[^`]*)^```", PAGES, re.MULTILINE)
     stubs = 'scp() { cp "$1" copied.env; }\nssh() { touch started; }\n'
     script = stubs + pipeline.replace("https://10.0.0.16:2380", new_member.peer_url)
@@ -115,3 +115,7 @@ def run_pipeline(machine, new_member):
         new_member.start(read_env_file(machine.state / "copied.env"))
     assert shell.returncode == 0
     assert json.loads((machine.state / "outcome.json").read_text())["outcome"] == "promoted"
+
+    (machine.state / "etcd-6.env").unlink()  # a pipeline may run in a new directory each time
+    subprocess.run(["sh", "-c", script], cwd=machine.state, env=env, timeout=120, check=True)
+    assert json.loads((machine.state / "outcome.json").read_text())["outcome"] == "already-voter"
