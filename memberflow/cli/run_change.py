@@ -35,7 +35,7 @@ from memberflow.client.new_member import check_existing_voter
 from memberflow.client.outcomes import exit_code
 from memberflow.client.runs import Handle
 from memberflow.client.start import start
-from memberflow.membership.reasons.commands import format_command
+from memberflow.membership.reasons.commands import format_command, watch_command
 from memberflow.membership.reasons.failures import TIMEOUTS
 from memberflow.payloads.apply import ApplyRequest
 from memberflow.payloads.ids import describe_change, parse_change_id
@@ -242,7 +242,7 @@ def _pending_outcome(status: ChangeStatus, attach_command: str | None = None) ->
     if outcome.hint:
         return outcome
     cluster, _, member = parse_change_id(outcome.workflow_id)
-    command = attach_command or f"memberflow watch {cluster} {member}".rstrip()
+    command = attach_command or watch_command(cluster, member)
     return outcome.model_copy(update={"hint": f"follow its progress: `{command}`"})
 
 

@@ -39,6 +39,8 @@ def test_version(harness):
         (("watch", "prod", "nobody"), "no change for nobody"),
         (("watch", "prod", "nobody", "--operation", "eat"), "unknown --operation 'eat'"),
         (("cancel", "prod", "--operation", "join"), "--operation requires a member name"),
+        (("watch", "prod", "n", "--operation", "apply"), "--operation apply cannot be combined with a member name"),
+        (("watch", "nowhere", "--operation", "apply"), "no apply found in cluster nowhere"),
         (("join", "prod", "n", "--peer-url", "http://a:1", "--env-file", "/proc/x"), "cannot write /proc/x"),
         (("join", "prod", "n", "--peer-url", "http://a:1", "--env-file", "/tmp"), "/tmp exists and is not a regular"),
         (("join", "prod", "n", "--peer-url", "http://a:1", "--env-file", "/dev/null"), "/dev/null exists and is not"),

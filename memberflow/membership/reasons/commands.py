@@ -29,6 +29,11 @@ def format_command(*words: str, **options: str | bool | Iterable[str] | None) ->
     return shlex.join(line)
 
 
+def watch_command(cluster: str, member: str) -> str:
+    """Return the command that follows a change and exits as it does. An empty `member` stands for the apply."""
+    return format_command("watch", cluster, member, operation=None if member else "apply")
+
+
 def use_options(options: str) -> str:
     """
     Return the phrase with which a hint suggests options of `remove` or `replace`, such as "use --force".
