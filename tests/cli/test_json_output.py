@@ -12,6 +12,7 @@ import pytest
 from machine import Machine
 
 from support.checks.json_fields import documented_fields, printed_fields
+from support.env_files import read_env_file
 from support.harness.core import eventually
 from tools.write_reference import OUTCOME_FIELDS
 
@@ -78,7 +79,10 @@ def test_cluster_commands_print_the_documented_fields(harness, dedicated, tmp_pa
     eventually(lambda: any(c["start_deadline"] for c in run("status CLUSTER", "status", prod)["changes"]), "the wait")
     run("status", "status")
     run("watch CLUSTER", "watch", prod, "--timeout", "1s")
-    new.start(run("env", "env", prod, new.name))
+    run("env", "env", prod, new.name)
+    printed_env = run("env", "env", prod, new.name, "--env-file", str(tmp_path / "join.env"))
+    assert read_env_file(tmp_path / "join.env") == printed_env
+    new.start(printed_env)
     eventually(lambda: "approv" in harness.waiting_for(added["workflow_id"]), "the join to wait for approval")
     run("resume", "resume", prod, new.name)
     promoted = dedicated.run("watch", prod, new.name, "--json").json
