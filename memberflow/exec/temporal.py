@@ -79,7 +79,7 @@ class Temporal:
         """Request cancellation of the change, unless it has ended."""
         client = await self._connect()
         found = await find_run(client, run.workflow_id, run.run_id or None)
-        if found and found.is_open:
+        if found:
             await cancel(client, found, f"{caller_identity()}, because {cause}")
 
     async def _connect(self) -> Client:

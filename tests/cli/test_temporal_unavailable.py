@@ -284,6 +284,18 @@ def test_cluster_task_queue_without_worker(dedicated):
     assert result.json["outcome"] == "added", result
 
 
+def test_repeated_cancel_of_an_apply_does_not_succeed_without_a_worker(dedicated, tmp_path):
+    """Only a worker can tell whether a cancelled apply has completed a change."""
+    new, members = dedicated.real.new_member(), tmp_path / "members.txt"
+    members.write_text(f"{new.name} {new.peer_url}\n")
+    assert dedicated.run("apply", dedicated.cluster, "--from", str(members), "--member", new.name).code == 0
+    assert dedicated.run("cancel", dedicated.cluster).code == 0
+    dedicated.kill()
+    result = dedicated.run("cancel", dedicated.cluster, "--json")
+    assert result.code == 3, result
+    assert result.json["reason_code"] == "NoWorker", result
+
+
 def test_cancel_without_any_worker_fails_fast(harness):
     env = {**harness.env, "MEMBERFLOW_TASK_QUEUE": f"nobody-{free_port()}"}
     workflow_id = "memberflow:prod:join:lonely"
