@@ -131,6 +131,8 @@ class CompareResult:
     lock: LockState = field(default_factory=LockState)
     #: Those warnings in `checks` that are about the cluster's current state.
     cluster_warnings: tuple[Reason, ...] = ()
+    #: How many voters can fail without losing quorum.
+    failure_tolerance: int | None = None
 
 
 @dataclass(frozen=True)

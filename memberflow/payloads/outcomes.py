@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any, Literal
+from typing import Any, Literal, Protocol
 
 from pydantic import BaseModel, ConfigDict, ValidationError
 
@@ -43,11 +43,11 @@ class Outcome(BaseModel):
 
     #: The name of the cluster in the clusters file.
     cluster: str
-    #: The name of the new member. For a removal, the name or ID given in the request.
+    #: The name of the new member. For a removal, the name or ID given in the request. Empty for an apply.
     member: str
     #: The ID of that member, in hex. Null if it was never determined.
     member_id: str | None = None
-    #: The result of the change, or its current state if it is still running.
+    #: The [result of the change](#values-of-outcome), or its current state if it is still running.
     outcome: OutcomeKind
     #: The names of the voters (IDs for unnamed ones) as of the last status check. Empty if there was no status check.
     voters: tuple[str, ...] = ()
@@ -55,19 +55,20 @@ class Outcome(BaseModel):
     voter_urls: tuple[str, ...] = ()
     #: The same as of the first status check, or before an earlier run removed the old member.
     previous_voter_urls: tuple[str, ...] = ()
-    #: The number of requests sent to etcd for each step, such as `add` or `promote`.
+    #: The number of requests sent to etcd for each step, such as `add` or `promote`. Empty for an apply.
     attempts: dict[str, int] = {}
-    #: The duration of each stage in seconds, with the overall duration under `total`.
+    #: The duration of each finished stage in seconds. Once the workflow has ended, `total` is the overall duration.
     seconds: dict[str, float] = {}
     #: The etcd cluster ID, in hex. Null if the change ended before its first status check.
     cluster_id: str | None = None
     #: The Temporal workflow ID.
     workflow_id: str
-    #: The Temporal run ID.
+    #: The Temporal run ID. Empty if `apply` has returned without starting its workflow. The fields that
+    #: describe the cluster are then null or empty.
     run_id: str
-    #: Whether the members confirmed the change. Null if verification was not attempted.
+    #: Whether the members confirmed the change. Null if verification was not attempted, and for an apply.
     verified: bool | None = None
-    #: The failure code, as listed in the runbook and shown in the Temporal UI. Null on success.
+    #: The [failure code](#failure-codes). Null on success, and while the change is running.
     failure: str | None = None
     #: A message that explains why the change did not succeed, or what it is waiting for. Null on success.
     reason: str | None = None
@@ -83,9 +84,11 @@ class Outcome(BaseModel):
     wait_code: str | None = None
     #: By when the new member has to start, in ISO 8601, while the change is waiting for that. Otherwise null.
     start_deadline: str | None = None
-    #: The name of the member that is removed or replaced, or its ID if it has no name. Null for a join.
+    #: The name of the member that is removed or replaced, or its ID if it has no name. Null for a join or an apply.
+    #: A replacement that is running or was terminated has it only if its preflight has found that member.
     old_member: str | None = None
-    #: How many voters can fail without losing quorum, as of the last status check. Null if there was no status check.
+    #: How many voters can fail without losing quorum, as of the last status check. -1 if the voters that are known to
+    #: be live are not a quorum. Null if there was no status check.
     failure_tolerance: int | None = None
     #: Maps the old member's name or ID, as given in the request, to its member ID. Empty if no member is removed.
     leaving: dict[str, str] = {}
@@ -106,6 +109,31 @@ class Outcome(BaseModel):
     def was_already_replaced(self) -> bool:
         """Whether this is a replacement that sent no request, because an earlier run had done everything."""
         return self.outcome == "replaced" and not self.attempts
+
+
+class ClusterFields(Protocol):
+    """What an outcome, a view or a comparison says about the cluster, as of its last status check."""
+
+    @property
+    def cluster_id(self) -> str | None: ...
+    @property
+    def voters(self) -> tuple[str, ...]: ...
+    @property
+    def voter_urls(self) -> tuple[str, ...]: ...
+    @property
+    def failure_tolerance(self) -> int | None: ...
+
+
+def cluster_fields(source: ClusterFields) -> dict[str, Any]:
+    """Return the fields of an outcome or a view that describe the cluster. Empty if `source` had no status check."""
+    if not source.cluster_id:
+        return {}
+    return {
+        "cluster_id": source.cluster_id,
+        "voters": source.voters,
+        "voter_urls": source.voter_urls,
+        "failure_tolerance": source.failure_tolerance,
+    }
 
 
 def failure_fields(reason: Reason | None) -> dict[str, Any]:

@@ -90,8 +90,11 @@ class ChangeView:
     member_id: str = ""
     #: The machine on which `memberflow exec` may start the new member. Empty until one has claimed it.
     claimed_by: str = ""
-    #: The names of the voters (IDs for unnamed ones) as of the last status check. Empty before the first one.
+    #: These four are as in an outcome: as of the last status check, and empty or None before the first one.
+    cluster_id: str | None = None
     voters: tuple[str, ...] = ()
+    voter_urls: tuple[str, ...] = ()
+    failure_tolerance: int | None = None
     #: etcd flags that the new member needs to match the voters. They cannot be part of the member env, because etcd
     #: exits if an option is set both as a flag and as an environment variable.
     flags: tuple[RequiredFlag, ...] = ()

@@ -97,6 +97,10 @@ class Failure(StrEnum):
     IN_DOUBT = "InDoubt"
     #: The workflow was reset in Temporal after its previous run had already changed the cluster.
     WAS_RESET = "WasReset"
+    #: The workflow was terminated in Temporal, so it could not roll back.
+    TERMINATED = "Terminated"
+    #: The change had succeeded, but `memberflow watch` found that its new member is no longer a voter.
+    NO_LONGER_VOTER = "NoLongerVoter"
     #: The change retried so many times that it had to stop, to leave room in its workflow history for the rollback.
     TOO_MANY_ATTEMPTS = "TooManyAttempts"
     #: An apply stopped because another client cancelled or terminated one of its changes.
