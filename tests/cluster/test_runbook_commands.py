@@ -217,7 +217,7 @@ def test_cluster_recovers_from_last_surviving_voter(harness, tmp_path, has_passw
     def run(script):
         script = script.replace("https://10.0.0.11:2379", survivor.client_url)
         script = script.replace("/var/lib/etcd", str(survivor.directory / "data"))
-        return subprocess.run(["sh", "-exc", script], env=shell, cwd=tmp_path, timeout=60, check=False).returncode
+        return subprocess.run(["sh", "-xc", script], env=shell, cwd=tmp_path, timeout=60, check=False).returncode
 
     assert run("etcdctl put kept yes") == 0
     new = cluster.new_member()
@@ -243,8 +243,12 @@ def test_cluster_recovers_from_last_surviving_voter(harness, tmp_path, has_passw
     assert (run(snapshot) != 0) == has_password
     if has_password:
         assert run(copy) == 0
-    assert b"kept" in (tmp_path / ("etcd-backup/member/snap/db" if has_password else "etcd.db")).read_bytes()
-    assert run("".join(restarts)) == 0
+        assert run(copy) == 0
+    backups = list(tmp_path.glob("etcd-backup*/member/snap/db" if has_password else "etcd.db"))
+    assert len(backups) == (2 if has_password else 1)
+    assert all(b"kept" in backup.read_bytes() for backup in backups)
+    for restart in restarts:
+        assert run(restart) == 0
 
     assert harness.run("status", cluster.name).stdout.startswith(f"Cluster {cluster.name}: 1/1 voters healthy")
     join = cluster.join(new)

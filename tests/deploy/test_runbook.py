@@ -8,6 +8,7 @@ from http.server import BaseHTTPRequestHandler, HTTPServer
 from threading import Thread
 
 import pytest
+from provisioning import code_blocks
 
 from support.harness.etcd_tools import tool
 from support.harness.exec import boot, logs, lose_disk, votes
@@ -18,6 +19,7 @@ PAGE = (ROOT / "docs" / "runbook.md").read_text()
 # Recovery from a loss of quorum needs a broken cluster, so it has tests of its own.
 QUORUM_LOSS = PAGE.partition("\n## The cluster has lost quorum\n")[2].partition("\n## ")[0]
 BLOCKS = re.findall(r"^ *```sh\n(.*?)^ *```", PAGE.replace(QUORUM_LOSS, ""), re.MULTILINE | re.DOTALL)
+MOVE_ASIDE, RESTORE = code_blocks("### No voter has its data", PAGE)
 
 
 @pytest.fixture
@@ -70,11 +72,55 @@ def test_runbook_commands_succeed_in_order(host, harness, webhook):
     assert '"replaced"' in webhook_bodies[0]
 
 
+def paste(block, host, data_dir):
+    """Run a block of the restore procedure in a shell that goes on after a failure. `systemctl` does nothing."""
+    script = block.replace("etcdutl", str(tool("etcdutl"))).replace("/var/lib/etcd", str(data_dir))
+    script = script.replace("etcd:", f"{os.getuid()}")
+    return host.run("sh", "-xc", f"systemctl() {{ :; }}\n{script}", cwd=host.directory)
+
+
+def contents(directory):
+    return {path.relative_to(directory): path.read_bytes() for path in directory.rglob("*") if path.is_file()}
+
+
+@pytest.mark.timeout(TIMEOUT)
+def test_restore_rejects_a_damaged_snapshot_and_is_safe_to_repeat(host, harness):
+    endpoint = harness.cluster().members[0].client_url
+    snapshot, data_dir = host.directory / "etcd.db", host.directory / "data"
+    member = data_dir / "member"
+    assert host.run(tool("etcdctl"), f"--endpoints={endpoint}", "snapshot", "save", snapshot).code == 0
+    intact = snapshot.read_bytes()
+
+    snapshot.write_bytes(intact[:-32] + bytes(32))  # the file ends with its SHA-256
+    damaged = paste(RESTORE, host, data_dir)
+    assert "expected sha256" in damaged.stderr, damaged
+    assert not member.exists(), damaged
+
+    snapshot.write_bytes(intact)
+    restored = paste(RESTORE, host, data_dir)
+    assert restored.code == 0, restored
+    assert {path.name for path in member.iterdir()} == {"snap", "wal"}
+
+    (member / "wal" / "later-writes").touch()
+    before = contents(member)
+    repeated = paste(RESTORE, host, data_dir)
+    assert repeated.code != 0, repeated
+    assert contents(member) == before
+
+
+def test_moving_data_aside_keeps_every_earlier_copy(host):
+    data_dir = host.directory / "data"
+    for attempt in "123":
+        (data_dir / "member").mkdir(parents=True)
+        (data_dir / "member" / "db").write_text(attempt)
+        moved = paste(MOVE_ASIDE, host, data_dir)
+        assert moved.code == 0, moved
+    assert sorted(path.read_text() for path in data_dir.glob("member.*/db")) == ["1", "2", "3"]
+
+
 @pytest.mark.timeout(2 * TIMEOUT)
 def test_snapshot_is_restored_beside_a_waiting_exec(host, harness):
     """All three machines have lost their disks. The second one is started before `cluster_id` has been updated."""
-    procedure = QUORUM_LOSS.partition("### No voter has its data")[2]
-    move_aside, restore = re.findall(r"^ *```sh\n(.*?)^ *```", procedure, re.MULTILINE | re.DOTALL)
     cluster = harness.cluster(fresh=True)
     harness.record_cluster_id(cluster)
     first, second, _ = cluster.members
@@ -86,9 +132,8 @@ def test_snapshot_is_restored_beside_a_waiting_exec(host, harness):
     logs(boot(cluster, first), "(ClusterUnreachable)")
 
     first.stop()
-    script = move_aside.replace("systemctl stop etcd", "") + restore.replace("etcdutl", str(tool("etcdutl")))
-    script = script.replace("/var/lib/etcd", str(first.directory / "data")).replace("etcd:", f"{os.getuid()}")
-    restored = host.run("sh", "-exc", script.replace("https://10.0.0.11:2380", first.peer_url), cwd=host.directory)
+    script = MOVE_ASIDE + RESTORE.replace("https://10.0.0.11:2380", first.peer_url)
+    restored = paste(script, host, first.directory / "data")
     assert restored.code == 0, restored
     logs(boot(cluster, first), "of cluster")
     new_id = re.search(r"of cluster (\w+)", first.process.log.read_text())[1]

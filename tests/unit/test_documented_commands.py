@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import re
 import shlex
 import subprocess
@@ -79,6 +80,50 @@ def test_pasted_block_stops_no_member_after_its_safeguard_fails(page, failing):
     stubs = "".join(program + stub for program in ("memberflow", "kubectl", "ssh", "systemctl"))
     result = subprocess.run(["sh", "-c", stubs + shell_block(page, failing)], capture_output=True, check=False)
     assert result.stdout.decode().splitlines()[-1] == "failed"
+
+
+#: A command that moves, copies or deletes data, or that makes a member found a cluster.
+DATA_COMMAND = re.compile(r"\b(?:rm|mv|cp|scp|delete) |--volumes|(?<!-- )touch \S+/bootstrap|FORCE_NEW_CLUSTER")
+
+
+def blocks_that_touch_data():
+    for page in (*PAGES, *sorted((ROOT / "deploy").rglob("*.md"))):
+        for block in re.findall(r"^ *```sh\n(.*?)^ *```", page.read_text(), re.MULTILINE | re.DOTALL):
+            # The worker's secrets must also be deleted if its installation was never completed.
+            if DATA_COMMAND.search(block) and "userdel memberflow" not in block:
+                yield pytest.param(block, id=f"{page.name}: {' '.join(block.split()[:4])}")
+
+
+@pytest.mark.parametrize("block", list(blocks_that_touch_data()))
+def test_pasted_block_touches_no_data_after_a_failure(block, tmp_path):
+    """Each command fails in turn, in a shell without `set -e`. All programs are stubs that print their arguments."""
+    stubs = """
+        PATH=/nonexistent
+        command_not_found_handle() { echo "$*" >&2; [ "$*" != "$FAILING" ]; }
+        .() { command_not_found_handle . "$@"; }
+        mktemp() { echo directory; }
+        """
+    # A negated command is a safeguard like any other. Redirections must not reach this machine's files.
+    script = stubs + block.removeprefix("! ").replace(">/etc/etcd/", ">")
+
+    def run(failing):
+        command = ["bash", "-c", script]
+        env = {"PATH": os.defpath, "FAILING": failing}
+        return subprocess.run(command, env=env, cwd=tmp_path, capture_output=True, text=True, check=False)
+
+    commands = run("").stderr.splitlines()
+    assert any(map(DATA_COMMAND.search, commands)), commands
+    for failing in commands:
+        executed = run(failing).stderr.splitlines()
+        later = executed[executed.index(failing) + 1 :]
+        assert list(filter(DATA_COMMAND.search, later)) == [], f"after the failure of `{failing}`"
+
+
+def test_statefulset_recovery_does_nothing_to_a_cluster_with_quorum():
+    """After the recovery, every pod has data, so a second run would make a separate cluster of each."""
+    script = 'kubectl() { echo "$*"; }\n' + shell_block("kubernetes.md", "ETCD_FORCE_NEW_CLUSTER=true")
+    result = subprocess.run(["sh", "-c", script], capture_output=True, text=True, check=False)
+    assert result.stdout == "exec deployment/memberflow-worker -- memberflow status prod\n"
 
 
 def clusters_file_examples():
