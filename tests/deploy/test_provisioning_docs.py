@@ -24,21 +24,6 @@ def block_with(text):
     return block
 
 
-def run_block(block, host, cluster, member):
-    """Run a shell block with this test's cluster, member and directory, and stop at the first failure."""
-    env_file = host.directory / "join.env"
-    substitutions = {
-        "prod": cluster.name,
-        "etcd-4": member.name,
-        "https://10.0.0.14:2380": member.peer_url,
-        "/etc/etcd/join.env": str(env_file),
-        "systemctl start etcd": str(host.start_script(member, env_file)),
-    }
-    cluster.cleanups.append(lambda: host.kill_pid_in(host.directory / f"{member.name}.pid"))
-    script = re.sub("|".join(map(re.escape, substitutions)), lambda match: substitutions[match[0]], block)
-    return host.run("sh", "-ec", script)
-
-
 @pytest.mark.timeout(30 * 60)
 def test_machine_is_set_up_bootstrapped_and_retired_under_systemd(bare_debian, dist, harness, etcd_binary, tmp_path):
     """The first founding member follows the page. The other two run on the host, and start once it has its marker."""
@@ -108,12 +93,23 @@ def test_machine_is_set_up_bootstrapped_and_retired_under_systemd(bare_debian, d
         cluster.stop()
 
 
-def test_join_script_adds_a_voter(host, harness):
+def test_pipeline_adds_a_voter_on_another_machine_and_can_be_repeated(host, harness):
+    """Each run has an empty workspace, and a shell that goes on after a failure. Only ssh and scp reach the member."""
     cluster = harness.cluster()
     new = cluster.new_member()
-    result = run_block(block_with("--until added"), host, cluster, new)
-    assert result.code == 0, result
-    assert new.name in host.voters(cluster)
+    env_file, pid_file = host.directory / "join.env", host.directory / f"{new.name}.pid"
+    cluster.cleanups.append(lambda: host.kill_pid_in(pid_file))
+    stubs = f"""
+        scp() {{ [ "$2" = root@10.0.0.14:/etc/etcd/join.env ] && cp "$1" {env_file}; }}
+        ssh() {{ [ -e {pid_file} ] || {host.start_script(new, env_file)}; }}
+        """
+    script = block_with("--until added").replace(" prod ", f" {cluster.name} ").replace("etcd-4", new.name)
+    script = stubs + script.replace("https://10.0.0.14:2380", new.peer_url)
+    for workspace in (host.directory / "first", host.directory / "second"):
+        workspace.mkdir()
+        result = host.run("sh", "-c", script, cwd=workspace)
+        assert result.code == 0, result
+        assert new.name in host.voters(cluster)
 
 
 def test_apply_commands_are_no_ops_for_current_members(host, harness):
