@@ -196,37 +196,43 @@ def test_playbook_grows_cluster_from_three_to_five(ansible, host, harness):
     assert second_run.stdout.count("changed=0") == 2, second_run
 
 
-@pytest.mark.parametrize("is_replacement", [False, True], ids=["join", "replaces"])
-def test_documented_play_adds_member_without_exec(is_replacement, ansible, host, harness):
-    """The unit runs plain etcd with the file that the play writes."""
-    cluster = harness.cluster()
+@pytest.mark.parametrize(
+    ("ansible", "size", "is_replacement"),
+    [("2.14", 3, False), ("2.19", 3, False), ("2.14", 3, True), ("2.19", 5, True)],
+    indirect=["ansible"],
+    scope="session",
+)
+def test_documented_play_adds_member_without_exec(ansible, size, is_replacement, host, harness):
+    """The inventory lists every member, and the new one last. Its unit runs plain etcd with the play's file."""
+    cluster = harness.cluster(size)
     cluster.single_use = True
-    old, new = follower(cluster), cluster.new_member()
+    old = follower(cluster)
+    remaining = [member for member in cluster.members if not (is_replacement and member is old)]
+    new = cluster.new_member()
     playbook = Playbook(ansible, host, cluster, new)
+    playbook.hosts = {member.name: {"member_peer_urls": [member.peer_url]} for member in (*remaining, new)}
+    if is_replacement:
+        playbook.hosts[new.name]["member_replaces"] = cluster.id_of(old)
     env_file, unit = host.directory / "join.env", host.directory / "unit.sh"
     etcd = re.sub(r" --(name|initial-\S+)=\S+", "", playbook.unit.etcd_command)
     unit.write_text(f"set -a && . {env_file} && exec {etcd}")
     playbook.unit.exec_start.write_text(f"sh {unit}")
-    play = PLAY.replace("/etc/etcd/join.env", str(env_file))
-    if is_replacement:
-        play = play.replace("        peer_urls:", f'        replaces: "{cluster.id_of(old)}"\n        peer_urls:')
-    (playbook.home / "add-member.yml").write_text(play)
+    (playbook.home / "add-member.yml").write_text(PLAY.replace("/etc/etcd/join.env", str(env_file)))
 
     check_mode = playbook.run("--check", "--diff", command=PLAY_COMMAND)
     assert check_mode.code == 0, check_mode
-    assert len(cluster.member_list()) == 3, check_mode
+    assert len(cluster.member_list()) == size, check_mode
     assert not env_file.exists(), check_mode
 
     joined = playbook.run(command=PLAY_COMMAND)
     assert joined.code == 0, joined
-    assert new.name in host.voters(cluster)
-    assert (old.name in host.voters(cluster)) == (not is_replacement)
+    assert host.voters(cluster) == set(playbook.hosts)
     second_run = playbook.run(command=PLAY_COMMAND)
     assert second_run.code == 0, second_run
-    assert "changed=0" in second_run.stdout, second_run
+    assert second_run.stdout.count("changed=0") == len(playbook.hosts), second_run
 
     host.kill_pid_in(playbook.unit.pid_file)
-    while_down = playbook.run(command=PLAY_COMMAND)
+    while_down = playbook.run(f"--limit={new.name}", command=PLAY_COMMAND)
     assert while_down.code == 2, while_down
     assert "could not be verified as healthy" in while_down.stdout, while_down
 
