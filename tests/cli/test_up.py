@@ -24,6 +24,7 @@ from support.env_files import read_env_file
 from support.harness.core import eventually
 from support.harness.dev_server import temporal_cli
 from support.harness.etcd_tools import require_root
+from support.repository import ROOT
 
 
 @pytest.fixture
@@ -366,6 +367,23 @@ def test_unreachable_configured_temporal_does_not_start_dev_server(machine, tmp_
     assert missing.code == 2, missing
     assert "'prod' not found" in missing.stderr, missing
     assert not machine.directory.exists()
+
+
+def test_hint_and_emergency_procedure_bypass_the_profile_of_an_unreachable_temporal(harness, machine, tmp_path):
+    cluster = harness.cluster()
+    profile = tmp_path / "temporalio" / "temporal.toml"
+    profile.parent.mkdir()
+    profile.write_text(f'[profile.default]\naddress = "127.0.0.1:{free_port()}"\napi_key = "key"\n')
+    machine.env |= {"XDG_CONFIG_HOME": str(tmp_path), "TEMPORAL_PROFILE": "default"}
+    unreachable = machine.run("status", cluster.name)
+    assert unreachable.code == 3, unreachable
+    bypass = unreachable.stderr.splitlines()[-1].strip()
+
+    script = f"{bypass}\n{sys.executable} -m memberflow status {cluster.name}"
+    result = subprocess.run(["sh", "-c", script], env=machine.env, capture_output=True, text=True, check=False)
+    assert result.returncode == 0, result
+    assert "Starting a local Temporal dev server" in result.stderr
+    assert bypass in (ROOT / "docs" / "deploy.md").read_text()
 
 
 def test_no_temporal_and_no_clusters_file(machine):

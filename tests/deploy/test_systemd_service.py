@@ -60,7 +60,7 @@ def test_documented_systemd_service_works_and_uninstalls_without_leaving_a_secre
     section = GUIDE.partition("\n## systemd\n")[2].partition("\n## ")[0]
     install, check = re.findall(r"^```sh\n(.*?)^```", section, re.MULTILINE | re.DOTALL)
     [renew_certificates] = re.findall(r"`(cd /etc/memberflow/files [^`]+)`", section)
-    [add_cluster] = re.findall(r"`(env -u [^`]+)`", section)
+    [add_cluster] = re.findall(r"`([^`]+ setup second)`", section)
     [copy_loop] = re.findall(r"^for .*?^done$", install, re.MULTILINE | re.DOTALL)
     second_env = " ".join(f"{name}={shlex.quote(value)}" for name, value in etcdctl_env(clusters[1]).items())
     metrics, queue, home = f"127.0.0.1:{free_port()}", uuid4().hex, bare_debian.directory / "root"
@@ -82,11 +82,13 @@ def test_documented_systemd_service_works_and_uninstalls_without_leaving_a_secre
         echo MEMBERFLOW_METRICS={metrics} MEMBERFLOW_TASK_QUEUE={queue} | tr ' ' '\\n' >/etc/memberflow/worker.env
         {install}
         export MEMBERFLOW_TASK_QUEUE={queue}
-        {check}
+        ({check})  # what follows is the next login
         {second_env} {add_cluster}
+        memberflow down
         cd /etc/memberflow
         {copy_loop}
-        {check}
+        memberflow doctor
+        memberflow down --json | grep -q '"stopped": false'
         {renew_certificates}
         curl --fail --silent http://{metrics}/readyz
         systemctl stop memberflow
@@ -101,7 +103,6 @@ def test_documented_systemd_service_works_and_uninstalls_without_leaving_a_secre
 
     script = f"""
         systemctl start memberflow
-        export TEMPORAL_CONFIG_FILE=/etc/memberflow/temporal.toml
         {UNINSTALL_WORKER}
         {"".join(UNINSTALL_CLI)}
         systemctl show memberflow --property=LoadState,ActiveState
@@ -113,6 +114,7 @@ def test_documented_systemd_service_works_and_uninstalls_without_leaving_a_secre
     assert "memberflow" not in (bare_debian.directory / "etc/passwd").read_text()
     assert "memberflow" not in (bare_debian.directory / "etc/group").read_text()
     assert list((bare_debian.directory / "etc/memberflow").iterdir()) == []
+    assert list((home / ".config/temporalio").iterdir()) == []
 
 
 @pytest.mark.timeout(3 * TIMEOUT)
