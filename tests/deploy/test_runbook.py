@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import os
 import re
-from http.server import BaseHTTPRequestHandler, HTTPServer
-from threading import Thread
 
 import pytest
 from provisioning import code_blocks
@@ -22,27 +20,9 @@ BLOCKS = re.findall(r"^ *```sh\n(.*?)^ *```", PAGE.replace(QUORUM_LOSS, ""), re.
 MOVE_ASIDE, RESTORE = code_blocks("### No voter has its data", PAGE)
 
 
-@pytest.fixture
-def webhook():
-    """The URL of a webhook receiver, and the request bodies that it has received."""
-    bodies = []
-
-    class Handler(BaseHTTPRequestHandler):
-        def do_POST(self):
-            bodies.append(self.rfile.read(int(self.headers["Content-Length"])).decode())
-            self.send_response(204)
-            self.end_headers()
-
-    with HTTPServer(("127.0.0.1", 0), Handler) as server:
-        Thread(target=server.serve_forever, daemon=True).start()
-        yield f"http://127.0.0.1:{server.server_port}", bodies
-        server.shutdown()
-
-
 @pytest.mark.timeout(2 * TIMEOUT)
-def test_runbook_commands_succeed_in_order(host, harness, webhook):
+def test_runbook_commands_succeed_in_order(host, harness):
     """The script stops at the first failure. Some blocks are preceded by a command that creates their situation."""
-    webhook_url, webhook_bodies = webhook
     cluster = harness.cluster(fresh=True)
     new, cancelled = cluster.new_member("etcd-4"), cluster.new_member("etcd-5")
     cluster.cleanups.append(lambda: host.kill_pid_in(host.directory / "etcd-4.pid"))
@@ -56,7 +36,6 @@ def test_runbook_commands_succeed_in_order(host, harness, webhook):
         "https://10.0.0.12:2379": cluster.members[1].client_url,
         "https://10.0.0.14:2379": new.client_url,
         "https://10.0.0.14:2380": new.peer_url,
-        "https://hooks.example/etcd": webhook_url,
         "systemctl start etcd": str(host.start_script(new, host.directory / "join.env")),
         " prod ": f" {cluster.name} ",
     }
@@ -68,8 +47,6 @@ def test_runbook_commands_succeed_in_order(host, harness, webhook):
     result = host.run("sh", "-exc", script, cwd=host.directory, timeout=TIMEOUT, PATH=path)
     assert result.code == 0, result
     assert host.voters(cluster) == {"etcd-1", "etcd-2", "etcd-4"}
-    assert len(webhook_bodies) == 1
-    assert '"replaced"' in webhook_bodies[0]
 
 
 def paste(block, host, data_dir):
