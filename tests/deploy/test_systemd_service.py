@@ -60,6 +60,7 @@ def test_documented_systemd_service_works_and_uninstalls_without_leaving_a_secre
     section = GUIDE.partition("\n## systemd\n")[2].partition("\n## ")[0]
     install, check = re.findall(r"^```sh\n(.*?)^```", section, re.MULTILINE | re.DOTALL)
     [renew_certificates] = re.findall(r"`(cd /etc/memberflow/files [^`]+)`", section)
+    [set_up] = re.findall(r"`([^`]+ setup prod)`", section)
     [add_cluster] = re.findall(r"`([^`]+ setup second)`", section)
     [copy_loop] = re.findall(r"^for .*?^done$", install, re.MULTILINE | re.DOTALL)
     second_env = " ".join(f"{name}={shlex.quote(value)}" for name, value in etcdctl_env(clusters[1]).items())
@@ -77,7 +78,7 @@ def test_documented_systemd_service_works_and_uninstalls_without_leaving_a_secre
         umask 027
         sed -i 's/^USERGROUPS_ENAB.*/USERGROUPS_ENAB no/' /etc/login.defs
         (cd {dist} && {documented_command("install -D")})
-        memberflow setup prod
+        {set_up}
         memberflow down
         echo MEMBERFLOW_METRICS={metrics} MEMBERFLOW_TASK_QUEUE={queue} | tr ' ' '\\n' >/etc/memberflow/worker.env
         {install}
