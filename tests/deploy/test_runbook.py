@@ -16,7 +16,10 @@ TIMEOUT = 10 * 60
 PAGE = (ROOT / "docs" / "runbook.md").read_text()
 # Recovery from a loss of quorum needs a broken cluster, so it has tests of its own.
 QUORUM_LOSS = PAGE.partition("\n## The cluster has lost quorum\n")[2].partition("\n## ")[0]
-BLOCKS = re.findall(r"^ *```sh\n(.*?)^ *```", PAGE.replace(QUORUM_LOSS, ""), re.MULTILINE | re.DOTALL)
+# This is an alternative to the replacement before it, so it cannot follow that one.
+SAME_MACHINE = PAGE.partition("\n### On the same machine\n")[2].partition("\n## ")[0]
+IN_ORDER = PAGE.replace(QUORUM_LOSS, "").replace(SAME_MACHINE, "")
+BLOCKS = re.findall(r"^ *```sh\n(.*?)^ *```", IN_ORDER, re.MULTILINE | re.DOTALL)
 MOVE_ASIDE, RESTORE = code_blocks("### No voter has its data", PAGE)
 
 
