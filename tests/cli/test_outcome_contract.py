@@ -110,6 +110,12 @@ def test_replacement_and_removal_follow_the_reference(harness):
     assert join.wait().code == 0
 
     replace = ("replace", cluster.name, old.name, new.name, "--peer-url", new.peer_url)
+    founder = cluster.members[0].name
+    contract.expect(("remove", cluster.name, "nobody"), "refused", 5, "MemberNotFound")
+    contract.expect(("cancel", cluster.name, "nobody"), "refused", 0, "MemberNotFound")
+    contract.expect((*replace[:3], founder, *replace[4:]), "refused", 5, "NameConflict")
+    contract.expect((*replace, "--until", "added"), "added", 0)
+    contract.expect(("cancel", cluster.name, new.name), "cancelled", 0, "Cancelled")
     contract.expect((*replace, "--until", "added"), "added", 0)
     start(cluster, new)
     contract.expect(("watch", cluster.name, new.name), "replaced", 0)
@@ -118,6 +124,19 @@ def test_replacement_and_removal_follow_the_reference(harness):
     assert started["old_member"] == new.name
     contract.expect(suggested_watch(started), "removed", 0)
     contract.expect(("watch", cluster.name, new.name, "--operation", "replace"), "failed", 1, "NoLongerVoter")
+
+
+def test_cancel_by_the_old_members_name_does_not_hide_an_open_replacement(harness):
+    cluster = harness.cluster()
+    old, new = cluster.members[1], cluster.new_member()
+    assert harness.run("remove", cluster.name, old.name).code == 5
+    replace = ("replace", cluster.name, old.name, new.name, "--peer-url", new.peer_url, "--until", "added")
+    assert harness.run(*replace).code == 0
+    mistaken = harness.run("cancel", cluster.name, old.name)
+    assert mistaken.code == 2, mistaken
+    assert f"memberflow cancel {cluster.name} {new.name}" in mistaken.stderr, mistaken
+    assert harness.run("cancel", cluster.name, new.name).code == 0
+    assert harness.run("cancel", cluster.name, old.name).code == 0
 
 
 def test_apply_that_is_refused_before_its_confirmation_follows_the_reference(harness, tmp_path):
