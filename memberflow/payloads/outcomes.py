@@ -85,7 +85,7 @@ class Outcome(BaseModel):
     #: By when the new member has to start, in ISO 8601, while the change is waiting for that. Otherwise null.
     start_deadline: str | None = None
     #: The name of the member that is removed or replaced, or its ID if it has no name. Null for a join or an apply.
-    #: A replacement that is running or was terminated has it only if its preflight has found that member.
+    #: A replacement that is running or was terminated may lack it until its preflight has found that member.
     old_member: str | None = None
     #: How many voters can fail without losing quorum, as of the last status check. -1 if the voters that are known to
     #: be live are not a quorum. Null if there was no status check.
