@@ -99,12 +99,13 @@ def test_pasted_block_touches_no_data_after_a_failure(block, tmp_path):
     """Each command fails in turn, in a shell without `set -e`. All programs are stubs that print their arguments."""
     stubs = """
         PATH=/nonexistent
-        command_not_found_handle() { echo "$*" >&2; [ "$*" != "$FAILING" ]; }
+        command_not_found_handle() { echo "$*" >&2; [ "$*" != "$FAILING" ] && echo output; }
+        grep() { read -r; }
         .() { command_not_found_handle . "$@"; }
         mktemp() { echo directory; }
         """
-    # A negated command is a safeguard like any other. Redirections must not reach this machine's files.
-    script = stubs + block.removeprefix("! ").replace(">/etc/etcd/", ">")
+    # Redirections must not reach this machine's files.
+    script = stubs + block.replace(">/etc/etcd/", ">")
 
     def run(failing):
         command = ["bash", "-c", script]
@@ -119,11 +120,14 @@ def test_pasted_block_touches_no_data_after_a_failure(block, tmp_path):
         assert list(filter(DATA_COMMAND.search, later)) == [], f"after the failure of `{failing}`"
 
 
-def test_statefulset_recovery_does_nothing_to_a_cluster_with_quorum():
-    """After the recovery, every pod has data, so a second run would make a separate cluster of each."""
-    script = 'kubectl() { echo "$*"; }\n' + shell_block("kubernetes.md", "ETCD_FORCE_NEW_CLUSTER=true")
+@pytest.mark.parametrize("step", ["ETCD_FORCE_NEW_CLUSTER=true", "ETCD_FORCE_NEW_CLUSTER-"])
+@pytest.mark.parametrize("exit_code", [0, 1])
+def test_statefulset_recovery_stops_unless_its_first_command_shows_the_need(step, exit_code):
+    """After the recovery, a second run would make a separate cluster of each pod, or delete all of them at once."""
+    script = f'kubectl() {{ echo "$*" >&2; return {exit_code}; }}\n' + shell_block("kubernetes.md", step)
     result = subprocess.run(["sh", "-c", script], capture_output=True, text=True, check=False)
-    assert result.stdout == "exec deployment/memberflow-worker -- memberflow status prod\n"
+    [command] = result.stderr.splitlines()
+    assert command.endswith(("status prod --json", "--list"))
 
 
 def clusters_file_examples():
