@@ -22,7 +22,7 @@
 #   until memberflow env prod "$(cat /var/lib/cloud/data/instance-id)" --env-file /etc/etcd/join.env; do sleep 5; done
 #   systemctl enable --now etcd
 #
-# The machines and the host that runs Terraform or OpenTofu need `memberflow` on PATH and TEMPORAL_ADDRESS set. That
+# The machines and the host that runs Terraform or OpenTofu need `memberflow` on PATH and a Temporal profile. That
 # makes each of them a caller, so give the cluster its own namespace and an `allow` table (docs/security.md).
 terraform {
   required_version = ">= 1.4"

@@ -14,7 +14,7 @@ short_description: Add, replace or remove an etcd cluster member
 version_added: 0.1.0
 author: memberflow
 description:
-  - Runs the C(memberflow) CLI on the task's host, which needs C(TEMPORAL_ADDRESS) to be set but no access to etcd.
+  - Runs the C(memberflow) CLI on the task's host, which needs a Temporal profile or C(TEMPORAL_ADDRESS), but not etcd.
   - In check mode, runs the CLI with C(--dry-run) and fails if the change would be refused.
 options:
   cluster:

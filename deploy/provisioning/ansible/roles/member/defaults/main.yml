@@ -8,5 +8,5 @@ member_replaces: "{{ omit }}"
 member_clients_updated: false
 # The host's etcd unit. Its ExecStart must be prefixed with `memberflow exec CLUSTER --`, as in the cloud-init example.
 member_service: etcd.service
-# Host on which `memberflow` runs. TEMPORAL_ADDRESS must be set in its environment.
+# Host on which `memberflow` runs. It needs a Temporal profile, or TEMPORAL_ADDRESS in its environment.
 member_runner: localhost
