@@ -75,6 +75,11 @@ def metrics_of(member) -> bytes:
     return RpcClient(ConnectionConfig((member.client_url,))).page(member.client_url, "/metrics", 3).body
 
 
+def is_connected_to_leader(cluster, member) -> bool:
+    leader = cluster.leader()
+    return cluster.id_of(member) in parsing.read_active_peers(cluster.id_of(leader), metrics_of(leader))
+
+
 @pytest.mark.parametrize("condition", CONDITIONS, ids=lambda condition: condition.name)
 def test_simulated_member_responds_like_a_real_one(harness, condition):
     simulation = Simulation(World(3, version="3.7.1", faults=frozenset({Fault(condition, (3,))})))
@@ -88,6 +93,13 @@ def test_simulated_member_responds_like_a_real_one(harness, condition):
         config = ConnectionConfig(tuple(m.client_url for m in cluster.members))
         shared = SharedState(RpcClient(config))
         actual = observe(EtcdClient(config, shared=shared), shared.rpc, cluster.id_of(member), member.client_url)
+        if condition is Condition.REPLAYING:
+            # A write to the congested stream times out after 5 s (`ConnWriteTimeout` in rafthttp/peer.go). The leader
+            # then reports no connection until its next message gets through, although the member still responds to
+            # heartbeats. The model check covers that phase by combining this condition with Flaw.UNDIALABLE.
+            actual["is connected to the leader"] = eventually(
+                lambda: is_connected_to_leader(cluster, member), f"the leader to reconnect to {member.name}", 30
+            )
     if condition is Condition.HUNG_DISK:
         # Real etcd does either, presumably depending on whether a database commit is pending when the disk hangs. The
         # simulation shows one after the other.
