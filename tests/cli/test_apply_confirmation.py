@@ -131,7 +131,6 @@ def test_hint_confirms_a_piped_list(harness, cluster, unlisted, members_file):
 
 
 def test_attaching_without_a_terminal_needs_no_confirmation(harness, cluster, unlisted, members_file):
-    cluster.single_use = True  # the apply is left running, and its MemberAdd can arrive after the cleanup
     cluster.new_member()
     members_file.write_text(format_members(member for member in cluster.members if member is not unlisted))
     args = ("apply", cluster.name, "--from", str(members_file), "--prune", "--no-wait", "--json")
