@@ -43,6 +43,9 @@ def remove(
 
     In scripts, use --ignore-missing. Without it, repeating a completed removal succeeds only for as long as Temporal
     retains that removal's history.
+
+    A day after a removal, its name means whichever member has that name now. If the command may run again later than
+    that, give the member's ID.
     """
     from memberflow.cli.dry_run import dry_run_change
     from memberflow.cli.run_change import run_change

@@ -120,3 +120,30 @@ def test_one_of_two_voters_is_replaced_in_two_steps_without_stopping_it(harness,
     eventually(file.exists, "the member env")
     new.start(read_env_file(file))
     assert join.wait().code == 0
+
+
+def test_recalled_replacement_with_only_the_old_name_changed(harness, tmp_path):
+    cluster = harness.cluster(5)
+    first, second = cluster.members[2], cluster.members[1]
+    first_id, second_id = cluster.id_of(first), cluster.id_of(second)
+    replacement = cluster.replace(first.name, new := cluster.new_member())
+    replacement.start_member()
+    assert replacement.wait().code == 0
+    voters = cluster.roles()
+    for old, *options in ((second.name,), (second_id, "--force"), (second.name, "--dry-run")):
+        recalled = harness.run("replace", cluster.name, old, new.name, "--peer-url", new.peer_url, *options, "--json")
+        assert recalled.code == 5, recalled
+        for text in ("NameReused", f"{first.name} ({first_id})", f"{second.name} ({second_id})"):
+            assert text in recalled.stdout, recalled
+    assert cluster.replace(first.name, new).wait().json["attempts"] == {}
+    assert cluster.roles() == voters
+
+    recalled = harness.run("replace", cluster.name, second.name, new.name, "--peer-url", new.peer_url)
+    assert harness.run(*suggested(recalled, "remove"), "--dry-run").code == 0
+    successor, file = cluster.new_member(), tmp_path / "join.env"
+    placeholders = {"NAME": successor.name, "URL": successor.peer_url}
+    command = [placeholders.get(word, word) for word in suggested(recalled, "replace")]
+    assert harness.run(*command, "--until", "added", "--env-file", str(file)).code == 0
+    successor.start(read_env_file(file))
+    assert harness.run("watch", cluster.name, successor.name).code == 0
+    assert cluster.roles().keys() == voters.keys() - {second_id} | {cluster.id_of(successor)}

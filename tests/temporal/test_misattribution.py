@@ -136,12 +136,12 @@ async def test_removal_of_a_learner_is_refused_once_it_is_a_voter(make_scenario)
 
 
 async def test_new_member_replaces_only_one_old_member(make_scenario):
-    """A second replacement with the same member is evaluated as a removal. A typo would otherwise leave two voters."""
+    """A typo would otherwise leave two voters."""
     scenario = make_scenario(3)
     scenario.auto_start_learner()
     assert (await (await scenario.replace("etcd-3")).result()).outcome == "replaced"
     code, outcome = await failure(await scenario.replace("etcd-2"))
-    assert code == "TooFewVoters"
+    assert code == "NameReused"
     assert outcome.outcome == "refused"
     assert scenario.applied == ["add", "promote", "remove"]
 

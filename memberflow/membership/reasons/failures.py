@@ -31,6 +31,7 @@ class Failure(StrEnum):
     #: The learner was promoted to a voter before it could be removed.
     BECAME_VOTER = "BecameVoter"
     #: The old member was already removed, and its name now belongs to a different member, or that cannot be ruled out.
+    #: Or the new member is a voter that has already replaced another member.
     NAME_REUSED = "NameReused"
     #: Another member already has the new member's name.
     NAME_CONFLICT = "NameConflict"
