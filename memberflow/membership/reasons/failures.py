@@ -104,7 +104,8 @@ class Failure(StrEnum):
     NO_LONGER_VOTER = "NoLongerVoter"
     #: The change retried so many times that it had to stop, to leave room in its workflow history for the rollback.
     TOO_MANY_ATTEMPTS = "TooManyAttempts"
-    #: An apply stopped because another client cancelled or terminated one of its changes.
+    #: An apply stopped because another client cancelled or terminated one of its changes, or because it would have had
+    #: to remove a member that its first plan did not remove.
     APPLY_INTERRUPTED = "ApplyInterrupted"
     #: An apply stopped because another client reverted one of its completed changes.
     UNDONE_BY_OTHERS = "UndoneByOthers"
