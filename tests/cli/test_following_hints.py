@@ -5,8 +5,13 @@ from __future__ import annotations
 import re
 import shlex
 
+import pytest
+
+from memberflow.payloads.ids import apply_id, change_id
 from support.env_files import read_env_file
 from support.harness.core import eventually
+from support.harness.running_apply import Apply
+from support.policies import LOOSE
 
 
 def suggested(result, command):
@@ -147,3 +152,57 @@ def test_recalled_replacement_with_only_the_old_name_changed(harness, tmp_path):
     successor.start(read_env_file(file))
     assert harness.run("watch", cluster.name, successor.name).code == 0
     assert cluster.roles().keys() == voters.keys() - {second_id} | {cluster.id_of(successor)}
+
+
+def cancel_commands(result):
+    return [shlex.split(line) for line in re.findall(r"memberflow (cancel [^`\n]+)", result.json["hint"])]
+
+
+@pytest.mark.parametrize("operation", ["remove", "replace"])
+def test_refused_change_does_not_hide_an_open_replacement_from_cancel(harness, operation):
+    cluster = harness.cluster()
+    old, new = cluster.members[1], cluster.new_member()
+    in_place = (cluster.id_of(old), old.name, "--peer-url", new.peer_url)
+    refused = harness.run(operation, cluster.name, *(in_place if operation == "replace" else (old.name,)), "--json")
+    assert refused.code == 5, refused
+    replace = ("replace", cluster.name, old.name, new.name, "--peer-url", new.peer_url, "--until", "added")
+    assert harness.run(*replace).code == 0
+
+    mistaken = harness.run("cancel", cluster.name, old.name, "--json")
+    assert mistaken.code == 2, mistaken
+    assert f"the replacement of {old.name} with {new.name}" in mistaken.json["error"], mistaken
+    assert "only if" in mistaken.json["hint"], mistaken
+    of_replacement, of_refused = cancel_commands(mistaken)
+    selected = harness.run(*of_refused, "--json")
+    assert selected.code == 0, selected
+    assert selected.json["run_id"] == refused.json["run_id"], selected
+    assert "hint" in selected.json, selected
+    assert harness.run(*of_replacement, "--json").json["outcome"] == "cancelled"
+
+    repeated = harness.run("cancel", cluster.name, old.name)
+    assert repeated.code == 0, repeated
+    assert repeated.stdout.startswith("Nothing to cancel"), repeated
+    assert "Next:" not in repeated.stdout, repeated
+
+
+def test_cancelled_removal_does_not_hide_other_removals_from_cancel(harness, tmp_path):
+    """An open join removes nobody, so it is not named."""
+    cluster = harness.cluster()
+    cluster.policy = LOOSE
+    old, ahead = cluster.members[1], cluster.new_member()
+    old_id = cluster.id_of(old)
+    cluster.join(ahead).member_env()
+    assert cluster.remove(old.name, "--no-wait").wait().code == 0
+    for _ in range(2):
+        assert harness.run("cancel", cluster.name, old.name).code == 0
+
+    assert cluster.remove(old_id, "--no-wait").wait().code == 0
+    Apply(cluster, tmp_path, [ahead])
+    others = {change_id(cluster.name, "remove", old_id), apply_id(cluster.name)}
+    eventually(lambda: others <= set(harness.executions.running(cluster.name)), "visibility to list the changes")
+    mistaken = harness.run("cancel", cluster.name, old.name, "--json")
+    assert mistaken.code == 2, mistaken
+    assert mistaken.json["error"].endswith(f"the removal of {old_id} and the apply"), mistaken
+    for command in cancel_commands(mistaken):
+        assert harness.run(*command).code == 0
+    assert harness.run("cancel", cluster.name, old.name).code == 0

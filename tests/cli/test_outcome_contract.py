@@ -126,19 +126,6 @@ def test_replacement_and_removal_follow_the_reference(harness):
     contract.expect(("watch", cluster.name, new.name, "--operation", "replace"), "failed", 1, "NoLongerVoter")
 
 
-def test_cancel_by_the_old_members_name_does_not_hide_an_open_replacement(harness):
-    cluster = harness.cluster()
-    old, new = cluster.members[1], cluster.new_member()
-    assert harness.run("remove", cluster.name, old.name).code == 5
-    replace = ("replace", cluster.name, old.name, new.name, "--peer-url", new.peer_url, "--until", "added")
-    assert harness.run(*replace).code == 0
-    mistaken = harness.run("cancel", cluster.name, old.name)
-    assert mistaken.code == 2, mistaken
-    assert f"memberflow cancel {cluster.name} {new.name}" in mistaken.stderr, mistaken
-    assert harness.run("cancel", cluster.name, new.name).code == 0
-    assert harness.run("cancel", cluster.name, old.name).code == 0
-
-
 def test_apply_that_is_refused_before_its_confirmation_follows_the_reference(harness, tmp_path):
     cluster = harness.cluster()
     members = tmp_path / "members.txt"
