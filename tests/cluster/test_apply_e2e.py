@@ -13,7 +13,7 @@ from memberflow.payloads.ids import apply_id, change_id
 from memberflow.payloads.queues import TASK_QUEUE
 from support.checks.write_load import WriteLoad
 from support.harness.command import run_in_shell
-from support.harness.core import Cluster, Harness, eventually
+from support.harness.core import Cluster, Harness, dead_follower, eventually
 from support.harness.running_apply import Apply
 from support.policies import LOOSE
 
@@ -198,6 +198,27 @@ def test_member_option_waits_while_removal_is_queued(harness, tmp_path, new_memb
     result = Apply(cluster, tmp_path, desired, "--member", old.name, "--timeout", "0s").command.wait()
     assert result.code == 4, result
     assert result.json["outcome"] == "started", result
+
+
+@pytest.mark.parametrize("host", ["127.0.0.1", "localhost"])
+def test_member_option_finds_a_dead_voter_by_its_peer_url(harness, tmp_path, host):
+    """The list gives the dead voter's name to a healthy one, and a new name to the dead one."""
+    cluster = harness.cluster(fresh=True)
+    dead = dead_follower(cluster)
+    healthy = next(member for member in cluster.members if member is not dead)
+    dead_url = dead.peer_url.replace("127.0.0.1", host)
+    file = tmp_path / "members.txt"
+    file.write_text(f"etcd-4 {dead_url}\n{dead.name} {healthy.peer_url}\n")
+    apply = ("apply", cluster.name, "--from", str(file), "--json")
+
+    refused = harness.run(*apply, "--member", "etcd-4", "--env-dir", str(tmp_path))
+    assert refused.code == 1, refused
+    assert refused.json["reason_code"] == "AlreadyStarted", refused
+    assert f"replace {cluster.name} {cluster.id_of(dead)} etcd-4" in refused.json["hint"], refused
+    for options in (("--member", "etcd-4"), ("--member", dead.name, "--env-dir", str(tmp_path))):
+        result = harness.run(*apply, *options)
+        assert result.json["outcome"] == "already-voter", result
+        assert {"NameMismatch", "VoterDown"} <= set(result.json["warning_codes"]), result
 
 
 def test_apply_refuses_invalid_member_list(harness, tmp_path):
