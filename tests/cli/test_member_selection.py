@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from functools import partial
+
 from ansible_module import run_ansible_module
 
 from memberflow.membership.reasons.failures import Failure
@@ -68,6 +70,23 @@ def test_other_spelling_of_a_host_name_is_ambiguous_for_every_command(harness, m
     assert Failure.AMBIGUOUS_MEMBER in reported
     assert retire(cluster, "m3.other.example") == (0, [])
     assert cluster.counts()[2] == 0
+
+
+def test_ansible_does_not_report_a_host_as_absent_while_a_member_has_its_peer_url(harness, monkeypatch):
+    cluster, [member_id] = cluster_with(harness, "m4")
+    url = cluster.members[3].peer_url
+    absent = partial(run_ansible_module, harness, monkeypatch, cluster=cluster.name, state="absent")
+    for check_mode in (True, False):
+        for spelling in (url, f"{url.replace('http:', 'https:')}/"):
+            assert f"m4 ({member_id})" in absent(name="node4", peer_urls=[spelling], check_mode=check_mode)
+        for peer_urls in ([], [UNUSED_URL]):
+            reported = absent(name="node4", peer_urls=peer_urls, check_mode=check_mode, ends_with="exit_json")
+            assert "changed=False" in reported
+    assert member_id in cluster.roles()
+    for check_mode, changed in ((True, True), (False, True), (False, False)):
+        reported = absent(name=member_id, peer_urls=[url], check_mode=check_mode, ends_with="exit_json")
+        assert f"changed={changed}" in reported
+    assert member_id not in cluster.roles()
 
 
 def test_address_and_k3s_node_name_are_ambiguous(harness):

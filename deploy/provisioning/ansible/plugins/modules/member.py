@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import json
 from typing import Any, NoReturn
+from urllib.parse import urlsplit
 
 from ansible.module_utils.basic import AnsibleModule
 
@@ -31,7 +32,10 @@ options:
     choices: [present, absent]
     default: present
   peer_urls:
-    description: Peer URLs of the member. Required with C(state=present).
+    description:
+      - Peer URLs of the member. Required with C(state=present).
+      - With C(state=absent), the task fails if no member has C(name), but one has one of these URLs. A member is never
+        removed by its URL.
     type: list
     elements: str
     default: []
@@ -178,6 +182,25 @@ def expected_members(params: dict[str, Any], members: list[dict[str, Any]]) -> l
     return [*others, {**new_member, "is_learner": False}]
 
 
+def addresses_of(urls: list[str]) -> set[str]:
+    """Return the host and port of each URL. The scheme is irrelevant: only one process can listen on a port."""
+    return {urlsplit(url).netloc.lower() for url in urls}
+
+
+def fail_if_peer_url_is_in_use(module: AnsibleModule, members: list[dict[str, Any]]) -> None:
+    """Fail a removal that has found nothing to remove, if the host's member may be listed under another name."""
+    addresses = addresses_of(module.params["peer_urls"])
+    for member in members:
+        if not member["is_zombie"] and addresses & addresses_of(member["peer_urls"]):
+            message = (
+                f"{module.params['name']} is not a member, but {member['name'] or 'a member that has not started'} "
+                f"({member['id']}) has its peer URL. To remove that member, pass its ID as `name` (`member_name` in "
+                "the role). If it is a successor, omit `peer_urls` (`member_peer_urls` in the role), or take this host "
+                "out of the inventory"
+            )
+            module.fail_json(msg=message)
+
+
 def format_members(members: list[dict[str, Any]]) -> str:
     """Format the members for diff mode, sorted and one per line."""
     lines = []
@@ -196,11 +219,17 @@ def main() -> None:
     diff = {"before": format_members(members), "after": format_members(expected_members(params, members))}
     change_args = build_change_args(params, members)
     if module.check_mode:
-        run_memberflow(module, *change_args, "--dry-run")
+        checks = run_memberflow(module, *change_args, "--dry-run")["checks"]
+        would_remove = any(check["name"] in ("removal", "running") for check in checks)
+        if params["state"] == "absent" and not would_remove:
+            fail_if_peer_url_is_in_use(module, members)
         module.exit_json(changed=diff["before"] != diff["after"], diff=diff)
     returns_when_added = params["state"] == "present" and params["until"] == "added"
     until_args = ["--until", "added"] if returns_when_added else []
     output = run_memberflow(module, *change_args, *until_args, "--timeout", params["timeout"])
+    if output["outcome"] == "already-removed":
+        # Another client may have removed the member since it was listed.
+        fail_if_peer_url_is_in_use(module, [member for member in members if member["id"] != output["member_id"]])
     was_replaced = output["outcome"] == "replaced" and not output["attempts"]
     was_voter = output["outcome"] == "already-voter" or was_replaced
     # With `until: added`, the caller has yet to start etcd, so a voter that is down is only a warning.
