@@ -221,6 +221,21 @@ def test_member_option_finds_a_dead_voter_by_its_peer_url(harness, tmp_path, hos
         assert {"NameMismatch", "VoterDown"} <= set(result.json["warning_codes"]), result
 
 
+def test_https_urls_for_members_that_use_http_cause_a_warning(harness, tmp_path):
+    cluster = harness.cluster()
+    urls = {member.name: member.peer_url.replace("http:", "https:") for member in cluster.members}
+    file = tmp_path / "members.txt"
+    file.write_text("".join(f"{name} {url}\n" for name, url in urls.items()))
+    apply = ("apply", cluster.name, "--from", str(file), "--prune")
+    join = ("join", cluster.name, "etcd-1", "--peer-url", urls["etcd-1"])
+    for command in (apply, (*apply, "--member", "etcd-1"), join):
+        for options in ((), ("--dry-run",)):
+            result = harness.run(*command, *options, "--json")
+            assert result.code == 0, result
+            assert "MixedPeerSchemes" in result.stdout, result
+    assert cluster.counts() == (0, 0, 0)
+
+
 def test_apply_refuses_invalid_member_list(harness, tmp_path):
     """The command exits with 5 before sending any request, and names the conflicting member. --dry-run agrees."""
     cluster = harness.cluster()

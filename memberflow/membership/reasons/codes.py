@@ -51,7 +51,7 @@ class Code(StrEnum):
     PEERS_DISCONNECTED = "PeersDisconnected"
     #: Peer connectivity could not be checked, because a member's `/metrics` is unavailable.
     PEER_CONNECTIVITY_UNKNOWN = "PeerConnectivityUnknown"
-    #: Some members use http peer URLs while others use https.
+    #: Some members use http peer URLs while others use https, or a member has another scheme than requested.
     MIXED_PEER_SCHEMES = "MixedPeerSchemes"
     #: Several members have the same name, so commands can select them only by ID.
     NAME_REPEATED = "NameRepeated"
