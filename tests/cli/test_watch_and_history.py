@@ -12,6 +12,7 @@ from memberflow.cli import watch
 from memberflow.client import changes
 from memberflow.client.errors import UNAVAILABLE, CommandError
 from support.harness.core import eventually
+from support.harness.running_apply import Apply
 
 
 @pytest.fixture
@@ -39,6 +40,18 @@ def test_watch_cluster_waits_until_no_change_is_running(harness, waiting_join):
     assert result.code == 0, result
     assert result.stdout == f"No changes are running in {cluster}.\n", result
     assert f"Added {waiting_join.new.name} to {cluster} as a voter" in result.stderr
+
+
+def test_empty_name_is_a_usage_error(harness, tmp_path):
+    """It comes from an unset variable, and must not select the apply, or every change."""
+    cluster = harness.cluster()
+    apply = Apply(cluster, tmp_path, cluster.members)
+    assert apply.command.wait().code == 0
+    commands = [(command, cluster.name) for command in ("watch", "cancel", "resume", "env")]
+    for command in (*commands, ("watch", cluster.name, "--operation"), (*apply.words, "--member")):
+        result = harness.run(*command, "", "--json")
+        assert result.code == 2, result
+        assert "is empty" in result.json["error"], result
 
 
 def test_unknown_cluster_is_an_error_rather_than_idle(harness):
