@@ -177,4 +177,6 @@ def test_one_function_words_the_advice_to_stop_a_voter():
         docstrings = {node.value for node in nodes if isinstance(node, ast.Expr)}
         texts = [str(node.value) for node in nodes if isinstance(node, ast.Constant) and node not in docstrings]
         found |= {(path.name, match[0]) for text in texts for match in advice.finditer(text)}
-    assert found == {("stop_advice.py", "stop etcd"), ("quorum_loss.py", "stop etcd"), ("cluster.py", "stop the half")}
+    for_voters = {("stop_advice.py", "stop etcd"), ("quorum_loss.py", "stop etcd"), ("cluster.py", "stop the half")}
+    for_unfit_learners = {("new_member.py", "stop etcd"), ("outcome.py", "stop etcd")}  # no quorum depends on them
+    assert found == for_voters | for_unfit_learners
