@@ -352,6 +352,29 @@ def test_rolling_restart_ends_at_first_host_that_may_not_be_stopped(ansible, hos
     assert rollout.restarted == [path.name for path in host.directory.glob("etcd-?")] == ["etcd-1"]
 
 
+@pytest.mark.parametrize(("connection", "result_line"), [("ssh", "UNREACHABLE!"), ("local", "FAILED!")])
+def test_rolling_restart_ends_at_unreachable_or_failed_host(connection, result_line, ansible, host, harness):
+    """The first host's maintenance task fails. The gate allows every stop, as it would the second of five members."""
+    log, tasks = host.directory / "systemctl.log", host.directory / "maintenance.yml"
+    stubs = {
+        "memberflow": "exit 0",
+        "ssh": "exit 255",
+        "systemctl": f"""case $* in
+            *show*) printf 'LoadState=loaded\\nActiveState=active\\n' ;;
+            *) echo $* >>{log} ;;
+        esac""",
+    }
+    for name, script in stubs.items():
+        (host.directory / name).write_text(f"#!/bin/sh\n{script}\n")
+        (host.directory / name).chmod(0o755)
+    task = {"command": "false", "vars": {"ansible_connection": connection}, "when": "inventory_hostname == 'etcd-1'"}
+    tasks.write_text(yaml.safe_dump([task]))
+    result = run_restart_playbook(ansible, host, harness.cluster(), member_maintenance_tasks=str(tasks))
+    assert f"[etcd-1]: {result_line}" in result.stdout, result
+    assert log.read_text().splitlines() == ["stop etcd-1"], result
+    assert result.code != 0, result
+
+
 def test_rolling_restart_of_some_hosts_fails_if_etcd_does_not_return(ansible, host, harness):
     """`--limit` leaves out the first host. The other's member is down, and its unit does not start it."""
     cluster = harness.cluster()

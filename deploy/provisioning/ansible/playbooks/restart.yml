@@ -4,10 +4,11 @@
 #   member_stop_timeout       How long to wait until a host may be stopped, and for the final check (default: 10m).
 #   member_assume_connected   Whether to pass --assume-connected (default: false).
 #   member_maintenance_tasks  Absolute path of a task file to run while etcd is stopped, such as an upgrade or a reboot.
+#                             If a task fails, etcd stays stopped.
 - name: Restart the etcd members one at a time
   hosts: etcd
+  # A failed or unreachable host ends the rollout. Do not set any_errors_fatal: it continues past an unreachable host.
   serial: 1
-  any_errors_fatal: true
   gather_facts: false
   tasks:
     - name: Wait until the member may be stopped
