@@ -62,14 +62,14 @@ spec:
       automountServiceAccountToken: false
       # Otherwise the Service etcd-client would add ETCD_CLIENT_* variables to etcd's environment.
       enableServiceLinks: false
-      topologySpreadConstraints:
-        - maxSkew: 1
-          topologyKey: kubernetes.io/hostname
-          whenUnsatisfiable: DoNotSchedule
-          nodeTaintsPolicy: Honor
-          labelSelector:
-            matchLabels:
-              app.kubernetes.io/name: etcd
+      # Each member needs a node of its own. A spread constraint would let a drain put two voters on one node for good.
+      affinity:
+        podAntiAffinity:
+          requiredDuringSchedulingIgnoredDuringExecution:
+            - topologyKey: kubernetes.io/hostname
+              labelSelector:
+                matchLabels:
+                  app.kubernetes.io/name: etcd
       securityContext:
         runAsNonRoot: true
         fsGroup: 10001
