@@ -190,6 +190,36 @@ def test_etcd_only_node_joins(nodes, harness):
     assert voters_after_join(harness, new) == ["cp-1", "cp-4"]
 
 
+@pytest.mark.parametrize("mistake", ["missing file", "repeated key"])
+def test_etcd_only_node_gets_no_manifest_without_the_member_env(mistake, nodes):
+    """Such a manifest would found an empty cluster. The block runs without `set -e`, as when it is pasted."""
+    _, new = nodes
+    add_learner, create_manifest = documented_blocks("Add only an etcd member")
+    if mistake == "repeated key":
+        new.run(add_learner)
+        with (new.root / "etcd.yaml").open("a") as config:
+            config.write('    extraArgs:\n    - {name: snapshot-count, value: "5000"}\n')
+    result = new.host.run("sh", "-c", create_manifest, cwd=new.root, PATH=new.path)
+    assert not new.manifest.exists(), result
+    assert result.code != 0, result
+    assert ("No such file" if mistake == "missing file" else '"extraArgs" already set') in result.stderr, result
+
+
+def test_etcd_only_node_joins_with_the_clusters_own_settings(nodes, harness):
+    _, new = nodes
+    add_learner, create_manifest = documented_blocks("Add only an etcd member")
+    new.run(add_learner)
+    with (new.root / "etcd.yaml").open("a") as config:
+        config.write('    - {name: snapshot-count, value: "5000"}\n')
+        config.write("    dataDir: /data\nimageRepository: mirror.example\n")
+    new.run(create_manifest)
+    assert "--snapshot-count=5000" in new.manifest.read_text()
+    assert "image: mirror.example/etcd:" in new.manifest.read_text()
+    new.start_etcd()
+    assert voters_after_join(harness, new) == ["cp-1", "cp-4"]
+    assert (new.root / "data" / "member").is_dir()
+
+
 class StubApiServer(BaseHTTPRequestHandler):
     """Serves the requests of `kubeadm join` and `kubeadm reset`."""
 
