@@ -39,7 +39,7 @@ def test_runbook_commands_succeed_in_order(host, harness):
         "https://10.0.0.12:2379": cluster.members[1].client_url,
         "https://10.0.0.14:2379": new.client_url,
         "https://10.0.0.14:2380": new.peer_url,
-        "systemctl start etcd": str(host.start_script(new, host.directory / "join.env")),
+        "systemctl enable --now etcd": str(host.start_script(new, host.directory / "join.env")),
         " prod ": f" {cluster.name} ",
     }
     script = "".join(next((preludes[text] for text in preludes if text in block), "") + block for block in BLOCKS)
