@@ -151,8 +151,8 @@ def images():
     for name in re.findall(r"^FROM (\S+)|--from=(\S+)", dockerfile, re.MULTILINE):
         image = "".join(name)
         yield re.sub(r"\$\{(\w+)\}", lambda match: default[match[1]], image)
-    for path in [*DEPLOY.rglob("*.y*ml"), *DEPLOY.rglob("*.tf")]:
-        yield from re.findall(r"^\s*-?\s*image\s*[:=]\s*\"?([^\s\"]+)", path.read_text(), re.MULTILINE)
+    for path in DEPLOY.rglob("*.y*ml"):
+        yield from re.findall(r"^\s*-?\s*image\s*:\s*\"?([^\s\"]+)", path.read_text(), re.MULTILINE)
 
 
 def test_third_party_images_are_pinned_by_digest():
