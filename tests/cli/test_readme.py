@@ -116,6 +116,5 @@ def run_pipeline(machine, new_member):
     assert shell.returncode == 0
     assert json.loads((machine.state / "outcome.json").read_text())["outcome"] == "promoted"
 
-    (machine.state / "etcd-6.env").unlink()  # a pipeline may run in a new directory each time
     subprocess.run(["sh", "-c", script], cwd=machine.state, env=env, timeout=120, check=True)
     assert json.loads((machine.state / "outcome.json").read_text())["outcome"] == "already-voter"

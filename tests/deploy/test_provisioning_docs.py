@@ -9,14 +9,19 @@ import textwrap
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
-from provisioning import PAGE
+from provisioning import PAGE, README, code_blocks
 
 from memberflow.local.processes import free_port
+from support.env_files import read_env_file
 from support.harness.command import eventually
 from support.harness.secure_cluster import SecureCluster
 from support.repository import ROOT
 
 BLOCKS = re.findall(r"^```sh\n(.*?)^```", PAGE, re.MULTILINE | re.DOTALL)
+PIPELINES = {
+    "README.md": code_blocks("## Use it from a provisioning system", README)[0],
+    "provisioning.md": code_blocks("## Add a member from a pipeline")[0],
+}
 
 
 def block_with(text):
@@ -93,23 +98,64 @@ def test_machine_is_set_up_bootstrapped_and_retired_under_systemd(bare_debian, d
         cluster.stop()
 
 
-def test_pipeline_adds_a_voter_on_another_machine_and_can_be_repeated(host, harness):
-    """Each run has an empty workspace, and a shell that goes on after a failure. Only ssh and scp reach the member."""
-    cluster = harness.cluster()
-    new = cluster.new_member()
-    env_file, pid_file = host.directory / "join.env", host.directory / f"{new.name}.pid"
-    cluster.cleanups.append(lambda: host.kill_pid_in(pid_file))
-    stubs = f"""
-        scp() {{ [ "$2" = root@10.0.0.14:/etc/etcd/join.env ] && cp "$1" {env_file}; }}
-        ssh() {{ [ -e {pid_file} ] || {host.start_script(new, env_file)}; }}
-        """
-    script = block_with("--until added").replace(" prod ", f" {cluster.name} ").replace("etcd-4", new.name)
-    script = stubs + script.replace("https://10.0.0.14:2380", new.peer_url)
-    for workspace in (host.directory / "first", host.directory / "second"):
-        workspace.mkdir()
-        result = host.run("sh", "-c", script, cwd=workspace)
+class Pipeline:
+    """Runs a page's pipeline in a shell that goes on after a failure. Only ssh and scp reach the member."""
+
+    def __init__(self, block, host, cluster):
+        self.host = host
+        self.cluster = cluster
+        self.new = cluster.new_member()
+        self.workspace = host.directory / "workspace"
+        self.workspace.mkdir()
+        self.copied_env, self.pid_file = host.directory / "join.env", host.directory / f"{self.new.name}.pid"
+        cluster.cleanups.append(lambda: host.kill_pid_in(self.pid_file))
+        name, peer_url, address = re.search(r"prod (\S+) --peer-url (https://(\S+):2380)", block).groups()
+        stubs = f"""
+            scp() {{ [ "$2" = root@{address}:/etc/etcd/join.env ] && cp "$1" {self.copied_env}; }}
+            start() {{ [ -e {self.pid_file} ] || {host.start_script(self.new, self.copied_env)}; }}
+            """
+        block = block.replace(" prod ", f" {cluster.name} ").replace(name, self.new.name)
+        self.script = stubs + block.replace(peer_url, self.new.peer_url)
+
+    def run(self, ssh="start"):
+        self.copied_env.unlink(missing_ok=True)
+        return self.host.run("sh", "-c", f"ssh() {{ {ssh}; }}\n{self.script}", cwd=self.workspace)
+
+    def assert_succeeds(self):
+        result = self.run()
         assert result.code == 0, result
-        assert new.name in host.voters(cluster)
+        assert read_env_file(self.copied_env)["ETCD_NAME"] == self.new.name
+        assert self.new.name in self.host.voters(self.cluster)
+
+
+@pytest.fixture(params=PIPELINES)
+def pipeline(host, harness, request):
+    """Return each page's pipeline. All of a test's runs share one workspace."""
+    return Pipeline(PIPELINES[request.param], host, harness.cluster())
+
+
+def test_pipeline_resumes_an_open_join(pipeline):
+    interrupted = pipeline.run(ssh="return 255")
+    assert interrupted.code == 255, interrupted
+    assert "learner" in pipeline.cluster.roles().values()
+    pipeline.assert_succeeds()
+
+
+def test_pipeline_can_be_repeated_for_a_healthy_voter(pipeline):
+    pipeline.assert_succeeds()
+    pipeline.assert_succeeds()
+
+
+def test_pipeline_fails_for_a_voter_that_is_down(pipeline, host):
+    """memberflow cannot tell whether the voter still has its data. No file of the successful run may remain."""
+    pipeline.assert_succeeds()
+    host.kill_pid_in(pipeline.pid_file)
+    eventually(lambda: not pipeline.new.is_serving(), "the voter to stop")
+    result = pipeline.run()
+    assert result.code == 1, result
+    assert "AlreadyStarted" in result.stderr, result
+    assert not pipeline.copied_env.exists()
+    assert list(pipeline.workspace.iterdir()) == []
 
 
 def test_apply_commands_are_no_ops_for_current_members(host, harness):
