@@ -224,7 +224,7 @@ def test_documented_play_adds_member_without_exec(ansible, size, is_replacement,
     assert len(cluster.member_list()) == size, check_mode
     assert not env_file.exists(), check_mode
 
-    joined = playbook.run(command=PLAY_COMMAND)
+    joined = playbook.run("--become", command=PLAY_COMMAND)  # root has neither memberflow on its PATH nor a profile
     assert joined.code == 0, joined
     assert host.voters(cluster) == set(playbook.hosts)
     second_run = playbook.run(command=PLAY_COMMAND)
