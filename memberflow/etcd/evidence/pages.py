@@ -47,39 +47,46 @@ class Pages:
         pages = self._scheduler.gather(partial(self.read, url, path) for url in urls.values())
         return dict(zip(urls, pages, strict=True))
 
-    def with_raft_roles(self, status: ClusterStatus) -> ClusterStatus:
+    def with_roles_and_quotas(self, status: ClusterStatus) -> ClusterStatus:
         """
-        Return `status` with each member's learner flag corrected to match raft.
+        Return `status` with each member's role in raft, and the backend quota of each responsive learner.
 
-        After a `member update`, some versions report a learner as a voter in both MemberList and Status (etcd#21694).
-        The member's `etcd_server_is_learner` metric follows raft. If it has never been read, the member list is used.
+        Status includes the quota only since etcd 3.6. It is read as soon as a learner responds, because one that is too
+        small stops the whole cluster. The pages are read together, so that hanging ones cost a single timeout.
         """
+        doubtful_voters = self._voters_with_doubtful_role(status)
+        without_quota = {i for i, member_status in status.statuses.items() if not member_status.db_quota}
+        member_ids = [m.id for m in doubtful_voters if m.id in status.statuses]
+        member_ids += [m.id for m in status.learners if m.id in without_quota]
+        pages = self._read_all(status, member_ids, METRICS)
+
+        status = self._with_raft_roles(status, doubtful_voters, pages)
+        learner_pages = {m.id: pages[m.id] for m in status.learners if m.id in pages}
+        return with_page_timeouts(_with_quotas(status, learner_pages), learner_pages)
+
+    def _voters_with_doubtful_role(self, status: ClusterStatus) -> list[Member]:
+        """After a `member update`, some versions report a learner as a voter in MemberList and Status (etcd#21694)."""
         if not any(may_list_learner_as_voter(member_status.version) for member_status in status.statuses.values()):
-            return status
-        learner_ids = {m.id for m in status.voters if self._is_learner_in_raft(status, m)}
+            return []
+        return [m for m in status.voters if self._is_learner.get(_RoleKey(m.id, m.client_urls)) is not False]
+
+    def _with_raft_roles(self, status: ClusterStatus, voters: list[Member], pages: Mapping[str, Page]) -> ClusterStatus:
+        """
+        Return `status` with the learner flags of these listed voters corrected to match raft.
+
+        A member's `etcd_server_is_learner` metric follows raft. If it has never been read, the member list is used.
+        """
+        learner_ids = {m.id for m in voters if self._is_learner_in_raft(m, pages.get(m.id, Page()))}
         members = tuple(replace(m, is_learner=m.is_learner or m.id in learner_ids) for m in status.members)
         statuses = {i: replace(s, is_learner=s.is_learner or i in learner_ids) for i, s in status.statuses.items()}
         return replace(status, members=members, statuses=statuses)
 
-    def _is_learner_in_raft(self, status: ClusterStatus, member: Member) -> bool:
+    def _is_learner_in_raft(self, member: Member, page: Page) -> bool:
         key = _RoleKey(member.id, member.client_urls)
-        is_confirmed_voter = self._is_learner.get(key) is False
-        if not is_confirmed_voter and member.id in status.statuses:
-            page = self.read(status.statuses[member.id].urls[0], METRICS)
-            is_learner = parsing.read_is_learner(page.body)
-            if is_learner is not None:
-                self._is_learner[key] = is_learner
+        is_learner = parsing.read_is_learner(page.body)
+        if is_learner is not None:
+            self._is_learner[key] = is_learner
         return self._is_learner.get(key, False)
-
-    def with_learner_quotas(self, status: ClusterStatus) -> ClusterStatus:
-        """
-        Return `status` with the backend quota of each responsive learner. Status includes it only since etcd 3.6.
-
-        The quota is read as soon as a learner responds, because one that is too small stops the whole cluster.
-        """
-        responsive = [status.statuses[m.id] for m in status.learners if m.id in status.statuses]
-        pages = {s.member_id: self.read(s.urls[0], METRICS) for s in responsive if not s.db_quota}
-        return _with_quotas(status, pages)
 
     def with_peer_connectivity(self, status: ClusterStatus, first: Collection[str]) -> ClusterStatus:
         """See `Etcd.with_peer_connectivity`."""
@@ -95,9 +102,11 @@ class Pages:
         status = with_page_timeouts(status, pages)
         return replace(status, connectivity=_read_connectivity(status, pages))
 
-    def with_command_lines(self, status: ClusterStatus) -> ClusterStatus:
+    def with_command_lines(self, status: ClusterStatus, only: Collection[str]) -> ClusterStatus:
         """See `Etcd.with_command_lines`."""
-        pages = self._read_all(status, status.statuses, DEBUG_VARS)
+        member_ids = status.statuses.keys() & only if only else status.statuses
+        pages = self._read_all(status, member_ids, DEBUG_VARS)
+        status = with_page_timeouts(status, pages)
         forcing = (i for i, page in pages.items() if parsing.read_forces_new_cluster(page.body))
         return replace(status, forcing_new_cluster=tuple(sorted(forcing)))
 

@@ -35,7 +35,7 @@ class Fault:
     #: apply only to successful requests; the member's errors pass through. "refuse" responds with UNAVAILABLE without
     #: forwarding. "delay" forwards after `seconds`. "pass" forwards normally. "forget" forwards and does not propagate
     #: the client's cancellation, as if the client's machine had frozen. For plain HTTP, every kind drops the
-    #: connection.
+    #: connection, and "delay" lets it hang for `seconds` first.
     kind: FaultKind
     #: The number of requests still to be affected, or None for all of them.
     times: int | None = 1
@@ -153,6 +153,8 @@ class Relay(relay.Relay):
         fault = self.next_fault(method)
         record = RecordedRequest(method, fault=fault.kind if fault else "", forwarded=not fault)
         self.calls.append(record)
+        if fault and fault.kind == "delay":
+            time.sleep(fault.seconds)
         self.end(record)
         return record.forwarded
 
