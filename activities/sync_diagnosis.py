@@ -147,7 +147,8 @@ class SnapshotDiagnosis:
             return (
                 f"{learner_name} exits partway through its snapshot every {self._failure_interval:.0f}s. systemd "
                 "kills a service that takes more than 90s to start, so set TimeoutStartSec=infinity in the etcd "
-                f"unit. Otherwise, {advice}"
+                "unit. The startup probe of kubeadm's static pod kills etcd after about four minutes, so raise "
+                f"startupProbe.failureThreshold in its manifest. Otherwise, {advice}"
             )
         times = "once" if self._failure_count == 1 else f"{self._failure_count} times"
         return f"the leader failed to send the snapshot {times}; {advice}"
