@@ -25,9 +25,8 @@ from support.harness.etcd_tools import GO_BUILD, skip_unavailable
 from support.repository import ROOT
 
 SECTION = (ROOT / "docs" / "deploy.md").read_text().partition("\n## Temporal on PostgreSQL\n")[2].partition("\n## ")[0]
-ROLE, DOWNLOAD, DATABASES, SERVER, BALANCER, NAMESPACE = re.findall(
-    r"^```(?:sh)?\n(.*?)^```", SECTION, re.MULTILINE | re.DOTALL
-)
+BLOCKS = re.findall(r"^```\w*\n(.*?)^```", SECTION, re.MULTILINE | re.DOTALL)
+ROLE, DOWNLOAD, DATABASES, SERVER, BALANCER, NAMESPACE, MTLS, AUTHORIZER, PROFILE, SECURED_NAMESPACE = BLOCKS
 VERSION = re.findall(r"/v([\d.]+)/", DOWNLOAD)[0]
 # The go.sum hash of this version's Go module.
 SUM = "h1:grI5B5cBEMRJnDzGKtsxQRQpsNPisej1B6WgVksc9EM="
@@ -92,6 +91,14 @@ class ProductionTemporal:
 
     def start(self) -> None:
         """Follow the documented steps, from an empty PostgreSQL to a Temporal namespace."""
+        self._install()
+        self.start_process()
+        self._start("two", "sh", "-ec", self._localize(SERVER.replace("10.0.0.31", "10.0.0.32")))
+        self._start_balancer()
+        create = ("sh", "-ec", self._localize(NAMESPACE))
+        eventually(lambda: run(*create, env=self._env).code == 0, "the namespace", 120, 1)
+
+    def _install(self) -> None:
         shutil.chown(self._data, "postgres")
         self._as_postgres(f"{self._postgresql}/initdb --auth-local=peer --auth-host=scram-sha-256 {self._data}/db")
         self.start_postgresql()
@@ -104,16 +111,14 @@ class ProductionTemporal:
         curl.chmod(0o755)
         self._run("sh", "-ec", self._localize(DOWNLOAD))
         self._run("sh", "-ec", self._localize(DATABASES))
-        self.start_process()
-        self._start("two", "sh", "-ec", self._localize(SERVER.replace("10.0.0.31", "10.0.0.32")))
+
+    def _start_balancer(self) -> None:
         (self._folder / "haproxy.cfg").write_text(self._localize(BALANCER))
         self._start("balancer", "haproxy", "-f", f"{self._folder}/haproxy.cfg")
-        create = ("sh", "-ec", self._localize(NAMESPACE))
-        eventually(lambda: run(*create, env=self._env).code == 0, "the namespace", 120, 1)
 
-    def start_process(self) -> None:
+    def start_process(self, script: str = SERVER) -> None:
         """Start the first server, and wait until it is listening."""
-        self._start("one", "sh", "-ec", self._localize(SERVER))
+        self._start("one", "sh", "-ec", self._localize(script))
         eventually(lambda: _is_listening(self._localize("10.0.0.31"), 7235), "the first server")
 
     def kill(self) -> None:
