@@ -180,6 +180,7 @@ async def follow_on_terminal(
                 if last and last.current_change:
                     await _show_if_finished(client, progress, last.current_change, status.current_change)
                 last = status
+                invocation.is_change_open = status.end is None
                 add_detail = await on_status(client, status) if on_status else None
                 progress.show(status, add_detail)
                 if stop_when(status):
