@@ -32,8 +32,8 @@ spec:
   selector:
     matchLabels:
       app.kubernetes.io/name: memberflow
-  # A worker that cannot start exits within seconds (code 2: invalid configuration, code 3: Temporal unavailable).
-  # This delay makes a rollout stop at the first such pod.
+  # A worker that cannot start exits within seconds (code 2: invalid configuration, code 3: Temporal is unavailable or
+  # denies access). This delay makes a rollout stop at the first such pod.
   minReadySeconds: 10
   template:
     metadata:
