@@ -41,12 +41,17 @@ class _RejectingHandler(grpc.GenericRpcHandler):
 
 
 @contextmanager
-def rejecting_proxy(address: str, **refused: grpc.StatusCode) -> Iterator[tuple[str, Counter[str]]]:
+def rejecting_proxy(
+    address: str, refused: dict[str, grpc.StatusCode] | None = None, **more: grpc.StatusCode
+) -> Iterator[tuple[str, Counter[str]]]:
     """
     Run a proxy for the server at `address`, and yield its address and its request counts by method.
 
-    `refused` maps method names to the status code with which they are rejected.
+    `refused` and `more` map method names to the status code with which they are rejected. The caller may change
+    `refused` while the proxy runs.
     """
+    refused = {} if refused is None else refused
+    refused.update(more)
     request_counts: Counter[str] = Counter()
     with grpc.insecure_channel(address) as channel:
         server = grpc.server(

@@ -151,8 +151,8 @@ class RejectingHandler(grpc.GenericRpcHandler):
         return grpc.unary_unary_rpc_method_handler(refuse)
 
 
-def test_invalid_api_key_exits_with_2(harness):
-    """The server was reached, so this is a configuration error rather than an outage."""
+def test_invalid_api_key_exits_with_2_except_in_a_worker(harness):
+    """The server was reached, so this is a configuration error. A worker must still be restarted by its supervisor."""
     server = grpc.server(futures.ThreadPoolExecutor(2), handlers=[RejectingHandler()])
     port = server.add_insecure_port("127.0.0.1:0")
     server.start()
@@ -160,8 +160,10 @@ def test_invalid_api_key_exits_with_2(harness):
     result, worker = harness.run("status", "prod", "--json", env=env), harness.run("worker", env=env)
     server.stop(None)
     assert result.code == 2, (result, worker)
-    assert worker.code == 2, (result, worker)
-    assert "TEMPORAL_API_KEY" in error_of(result)
+    assert worker.code == 3, (result, worker)
+    assert result.json["error"].endswith("denied access: invalid API key"), result
+    for word in ("TEMPORAL_API_KEY", "expired", "namespace 'default'", "`write`"):
+        assert word in error_of(result)
     assert "TEMPORAL_API_KEY" in worker.stderr
 
 
