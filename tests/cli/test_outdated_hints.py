@@ -93,6 +93,24 @@ def test_watch_spares_the_voter_that_joined_after_a_learner_was_removed(harness,
     assert_hint_is_conditional(without_quorum, original, new.name)
 
 
+def test_watch_spares_the_voter_that_joined_while_the_change_was_held(harness):
+    """A change that waits for approval does not check the cluster, so its hint is outdated as soon as it ends."""
+    cluster = harness.cluster(1)
+    join = cluster.join(new := cluster.new_member(), "--hold-before", "promote")
+    join.start_member()
+    eventually(lambda: harness.held(cluster.workflow_id(new)), "the hold")
+    request(cluster, "MemberRemove", ID=int(cluster.id_of(new), 16))
+    new.stop()
+    add_learner(cluster, new)
+    start_and_promote(cluster, new)
+    watching = harness.command("watch", cluster.name, new.name, "--json")
+    eventually(lambda: "approval" in watching.stderr_so_far(), "the change to be shown")
+    assert harness.run("resume", cluster.name, new.name).code == 0
+    result = watching.wait()
+    assert result.json["failure"] == Failure.REMOVED_BY_OTHERS, result
+    assert "has joined since, so leave its data alone" in result.json["hint"], result
+
+
 def test_watch_keeps_the_command_of_a_replacement_that_timed_out(harness):
     """The later member has another name, and spells the peer URL differently. The command finishes the replacement."""
     cluster = harness.cluster(fresh=True)
