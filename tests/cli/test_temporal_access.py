@@ -21,8 +21,20 @@ from memberflow.client.errors import UNAVAILABLE, USAGE, CommandError
 from memberflow.monitoring.metrics import readiness_problem
 from memberflow.settings import Settings, quiet_runtime
 from support.harness.core import eventually
+from support.harness.worker_process import WorkerProcess
 
 DENIED = grpc.StatusCode.PERMISSION_DENIED
+HANGING_PLUGIN = """
+import asyncio, contextlib
+from temporalio.plugin import SimplePlugin
+
+@contextlib.asynccontextmanager
+async def hang_at_shutdown():
+    yield
+    await asyncio.Event().wait()
+
+plugin = SimplePlugin("hanging", run_context=hang_at_shutdown)
+"""
 
 
 class HandshakeHandler(BaseRequestHandler):
@@ -76,18 +88,23 @@ def test_worker_exits_with_3_if_it_is_denied_its_namespace(harness):
     assert "denied access: rejected by the test proxy" in result.stderr, result
 
 
-def test_denied_worker_exits_even_if_the_sdks_shutdown_hangs(harness, dedicated):
-    """The exit takes a minute of denials, and at most 30 more seconds."""
-    dedicated.stop()
+def test_denied_worker_exits_even_if_its_shutdown_hangs(harness, tmp_path):
+    """The exit takes a minute of denials, and at most 30 more seconds. The SDK itself hangs only sometimes."""
+    (tmp_path / "hanging.py").write_text(HANGING_PLUGIN)
+    env = {"MEMBERFLOW_TASK_QUEUE": "denied", "MEMBERFLOW_PLUGINS": "hanging:plugin", "PYTHONPATH": str(tmp_path)}
     refused = {}
-    with rejecting_proxy(harness.server.address, refused) as (dedicated.address, request_counts):
-        dedicated.start()
-        dedicated.join_until_added()
-        refused.update(dict.fromkeys(request_counts, DENIED))
-        denied_at = time.monotonic()
-        assert dedicated.worker.process.wait(100) == 3
-    assert time.monotonic() - denied_at > 55
-    assert "denied access: rejected by the test proxy" in dedicated.worker.process.last_lines(2)
+    with rejecting_proxy(harness.server.address, refused) as (address, request_counts):
+        worker = WorkerProcess(tmp_path, address, harness.clusters_file, env)
+        worker.start()
+        try:
+            eventually(lambda: request_counts["PollActivityTaskQueue"], "the worker to poll")
+            refused["DescribeNamespace"] = DENIED
+            denied_at = time.monotonic()
+            assert worker.process.wait(110) == 3
+        finally:
+            worker.kill()
+    assert time.monotonic() - denied_at > 60
+    assert "denied access: rejected by the test proxy" in worker.process.last_lines(2)
 
 
 def test_denial_says_that_the_change_continues_only_if_it_was_seen_open(harness):
