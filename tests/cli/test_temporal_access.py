@@ -2,19 +2,13 @@
 
 from __future__ import annotations
 
-import asyncio
-import ssl
 import time
-from contextlib import suppress
-from socketserver import BaseRequestHandler, TCPServer
-from threading import Thread
+from unittest.mock import AsyncMock
 
 import grpc
 import pytest
-import trustme
 from rejecting_proxy import rejecting_proxy
 from temporalio.client import Client
-from temporalio.service import TLSConfig
 
 from memberflow.client.connect import connect
 from memberflow.client.errors import UNAVAILABLE, USAGE, CommandError
@@ -36,38 +30,39 @@ async def hang_at_shutdown():
 plugin = SimplePlugin("hanging", run_context=hang_at_shutdown)
 """
 
+# The errors of SDK 1.35, as recorded against Temporal 1.32. Which of the first three a rejected certificate causes is a
+# race within the SDK, so only recorded ones make the number of attempts predictable.
+AFTER_HANDSHAKE = (
+    "Failed client connect: `get_system_info` call error after connection: Status { code: %s, source: "
+    "Some(tonic::transport::Error(Transport, hyper::Error(%s))) }"
+)
+ALERT = AFTER_HANDSHAKE % (
+    'Unknown, message: "transport error"',
+    'Io, Custom { kind: InvalidData, error: "received fatal alert: CertificateRequired" }',
+)
+BROKEN_PIPE = AFTER_HANDSHAKE % (
+    'Unknown, message: "transport error"',
+    'Io, Custom { kind: BrokenPipe, error: "stream closed because of a broken pipe" }',
+)
+CLOSED = AFTER_HANDSHAKE % ('Cancelled, message: "operation was canceled"', 'Canceled, "connection closed"')
+HANDSHAKE_CUT_SHORT = (
+    "Failed client connect: Server connection error: tonic::transport::Error(Transport, ConnectError(Custom { kind: "
+    'UnexpectedEof, error: "tls handshake eof" }))'
+)
 
-class HandshakeHandler(BaseRequestHandler):
-    """Closes the first `server.silent` connections after the handshake, and then requires a client certificate."""
 
-    def handle(self) -> None:
-        self.server.connections += 1
-        is_silent = self.server.connections <= self.server.silent
-        context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
-        context.verify_mode = ssl.CERT_NONE if is_silent else ssl.CERT_REQUIRED
-        context.set_alpn_protocols(["h2"])
-        self.server.certificate.configure_cert(context)
-        # The socket stays open, because closing it with unread data would reset the connection and hide the alert.
-        with suppress(OSError):
-            context.wrap_socket(self.request.dup(), server_side=True).close()
-        with suppress(OSError):
-            while not is_silent and self.request.recv(4096):
-                pass
-
-
-@pytest.mark.parametrize(("silent", "connections", "code"), [(3, 4, USAGE), (99, 10, UNAVAILABLE)])
-async def test_connection_that_closes_before_the_alert_is_opened_again(tmp_path, silent, connections, code):
-    ca = trustme.CA()
-    with TCPServer(("127.0.0.1", 0), HandshakeHandler) as server:
-        server.certificate, server.silent, server.connections = ca.issue_cert("127.0.0.1"), silent, 0
-        Thread(target=server.serve_forever, args=(0.05,), daemon=True).start()
-        options = {"target_host": f"127.0.0.1:{server.server_address[1]}", "tls": TLSConfig(ca.cert_pem.bytes())}
-        with pytest.raises(CommandError) as caught:
-            await connect(Settings("", tmp_path, options))
-        await asyncio.to_thread(server.shutdown)
+@pytest.mark.parametrize(
+    ("errors", "code"),
+    [([BROKEN_PIPE, CLOSED, ALERT], USAGE), ([CLOSED] * 10, UNAVAILABLE), ([HANDSHAKE_CUT_SHORT], UNAVAILABLE)],
+)
+async def test_connection_that_closes_before_the_alert_is_opened_again(tmp_path, monkeypatch, errors, code):
+    sdk_connect = AsyncMock(side_effect=map(RuntimeError, errors))
+    monkeypatch.setattr(Client, "connect", sdk_connect)
+    with pytest.raises(CommandError) as caught:
+        await connect(Settings("", tmp_path, {"target_host": "temporal:7233", "tls": True}))
     error = caught.value
     assert error.exit_code == code, error
-    assert server.connections == connections
+    assert sdk_connect.call_count == len(errors)
     assert ("CertificateRequired" in error.message) is (code == USAGE)
     assert "certificate" in error.hint.partition("In an emergency")[0]
 
