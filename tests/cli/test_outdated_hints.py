@@ -13,6 +13,7 @@ from rejecting_proxy import rejecting_proxy
 
 from memberflow.etcd.stubs import rpc_pb2
 from memberflow.membership.reasons.failures import Failure
+from support.faults.join_faults import promote_manually
 from support.harness.core import Cluster, CommandResult, LocalMember, eventually
 from support.harness.running_apply import Apply
 
@@ -41,7 +42,7 @@ def start_and_promote(cluster: Cluster, learner: LocalMember) -> None:
             "ETCD_INITIAL_ADVERTISE_PEER_URLS": learner.peer_url,
         }
     )
-    request(cluster, "MemberPromote", ID=int(cluster.id_of(learner), 16))
+    promote_manually(cluster, learner)
 
 
 def add_learner(cluster: Cluster, member: LocalMember) -> None:
@@ -114,14 +115,16 @@ def test_watch_spares_the_voter_that_joined_while_the_change_was_held(harness):
 def test_watch_keeps_the_command_of_a_replacement_that_timed_out(harness):
     """The later member has another name, and spells the peer URL differently. The command finishes the replacement."""
     cluster = harness.cluster(fresh=True)
-    cluster.single_use, cluster.policy = True, {"start_timeout": "2s"}
+    cluster.single_use = True
+    cluster.policy = {"start_timeout": "2s"}
     old, new = cluster.members[2], cluster.new_member("cp-4")
     new.peer = f"http://localhost:{new.peer_port}"
     old_id = cluster.id_of(old)
     original = cluster.replace(old.name, new).wait()
     assert original.json["failure"] == Failure.START_TIMEOUT, original
 
-    new.name, new.peer = "node-4", ""
+    new.name = "node-4"
+    new.peer = ""
     add_learner(cluster, new)
     start_and_promote(cluster, new)
     hint = harness.run("watch", cluster.name, "cp-4", "--json").json["hint"]
