@@ -32,7 +32,8 @@ class SecuredTemporal(ProductionTemporal):
     def __init__(self, folder: Path, issuer_url: str = "") -> None:
         super().__init__(folder)
         self._issuer_url = issuer_url
-        self._servers_ca, self.callers_ca = trustme.CA(), trustme.CA()
+        self._servers_ca = trustme.CA()
+        self.callers_ca = trustme.CA()
         self._signing_key = rsa.generate_private_key(65537, 2048)
         self._numbers = count()
 

@@ -102,7 +102,8 @@ def folder_of(profile: dict[str, str]) -> Path:
 
 def assert_every_port_requires_a_certificate(server: SecuredTemporal) -> None:
     context = ssl.create_default_context()
-    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+    context.check_hostname = False
+    context.verify_mode = ssl.CERT_NONE
     context.set_alpn_protocols(["h2", "http/1.1"])
     ports = server.listening_ports()
     assert 7233 in ports
@@ -175,7 +176,9 @@ def test_write_role_replaces_a_member_and_read_role_lists_the_change(harness, se
         result = team.run(writer, *command)
         assert result.code == 0, result
 
-    dead, new, file = dead_follower(cluster), cluster.new_member(), tmp_path / "join.env"
+    dead = dead_follower(cluster)
+    new = cluster.new_member()
+    file = tmp_path / "join.env"
     replace = ("replace", cluster.name, dead.name, new.name, "--peer-url", new.peer_url, "--json")
     added = team.run(writer, *replace, "--until", "added", "--env-file", str(file))
     assert added.code == 0, added
@@ -197,7 +200,8 @@ def test_write_role_replaces_a_member_and_read_role_lists_the_change(harness, se
 
 def test_worker_exits_once_its_certificate_is_rejected_and_its_successor_continues(harness, secured, team, tmp_path):
     cluster = harness.cluster(fresh=True)
-    new, file = cluster.new_member(), tmp_path / "join.env"
+    new = cluster.new_member()
+    file = tmp_path / "join.env"
     operator, profile = secured.profile(secured.token()), secured.profile(secured.token(), seconds=25)
     worker = team.start_worker(profile)
     join = ("join", cluster.name, new.name, "--peer-url", new.peer_url, "--until", "added", "--env-file", str(file))
