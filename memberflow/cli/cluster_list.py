@@ -19,7 +19,7 @@ from memberflow.cli.terminal import (
     terminal_width,
 )
 from memberflow.client.changes import list_visible_open_changes
-from memberflow.client.errors import summarize_rpc_error
+from memberflow.client.temporal_errors import summarize_rpc_error
 from memberflow.membership.reasons.codes import Code
 from memberflow.membership.reasons.failures import Failure
 from memberflow.payloads.ids import parse_change_id

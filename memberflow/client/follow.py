@@ -12,14 +12,9 @@ from temporalio.client import Client, WorkflowFailureError
 from temporalio.service import RPCError
 
 from memberflow.client.change_status import ChangeStatus, read_change_status
-from memberflow.client.errors import (
-    UNAVAILABLE,
-    CommandError,
-    describe_outage,
-    is_access_denied,
-    is_namespace_not_found,
-)
+from memberflow.client.errors import UNAVAILABLE, CommandError
 from memberflow.client.runs import Handle
+from memberflow.client.temporal_errors import describe_outage, is_access_denied, is_namespace_not_found
 
 # Seconds without a response before Temporal or the workers are reported as unresponsive.
 _OUTAGE_REPORT_DELAY = 5.0

@@ -10,13 +10,7 @@ from temporalio.client import Client
 from temporalio.service import RPCError
 
 from memberflow.client.connect import check_namespace, connect
-from memberflow.client.errors import (
-    AccessDenied,
-    CertificateRejected,
-    CommandError,
-    access_denied_error,
-    is_access_denied,
-)
+from memberflow.client.temporal_errors import Kind, TemporalFailure, diagnose, is_access_denied
 from memberflow.settings import Settings
 
 # In seconds.
@@ -26,7 +20,7 @@ _DENIAL_TIMEOUT = 60.0
 _REQUEST_TIMEOUT = timedelta(seconds=5)
 
 
-async def wait_for_rejection(client: Client, settings: Settings) -> AccessDenied:
+async def wait_for_rejection(client: Client, settings: Settings) -> TemporalFailure:
     """
     Return an error once Temporal rejects the client's certificate, or has denied its requests for a minute.
 
@@ -39,7 +33,7 @@ async def wait_for_rejection(client: Client, settings: Settings) -> AccessDenied
         if error and is_access_denied(error):
             denied_since = denied_since or time.monotonic()
             if time.monotonic() - denied_since >= _DENIAL_TIMEOUT:
-                return access_denied_error(error, settings)
+                return diagnose(error, settings)
             continue
         denied_since = None
         if error and settings.uses_tls and (rejection := await _try_new_connection(client, settings)):
@@ -54,12 +48,11 @@ async def _try_request(client: Client) -> RPCError | None:
     return None
 
 
-async def _try_new_connection(client: Client, settings: Settings) -> CertificateRejected | None:
+async def _try_new_connection(client: Client, settings: Settings) -> TemporalFailure | None:
     """Only a new connection tells a rejected certificate from an outage."""
     try:
         await connect(settings, client.service_client.config.runtime)
-    except CertificateRejected as rejection:
-        return rejection
-    except CommandError:
-        pass
+    except TemporalFailure as failure:
+        if failure.kind is Kind.ACCESS_DENIED:
+            return failure
     return None

@@ -12,8 +12,9 @@ from typing import Any, NoReturn
 from temporalio.service import RPCError
 
 from memberflow.client.connect import caller_identity
-from memberflow.client.errors import UNAVAILABLE, USAGE, CommandError, to_command_error
+from memberflow.client.errors import USAGE, CommandError, to_command_error
 from memberflow.client.start import make_request
+from memberflow.client.temporal_errors import Kind, TemporalFailure
 from memberflow.exec import launch
 from memberflow.exec.disk import Paths
 from memberflow.exec.etcd_command import EtcdCommand, setting_of
@@ -44,6 +45,7 @@ _MAX_INTERVAL = 10.0
 _STABLE_MESSAGES = (Code.QUEUED, Code.REPLACEMENT_PENDING)
 # Temporal errors that differ only in these, such as a port or a request ID, count as the same.
 _WORDS_WITH_DIGITS = re.compile(r"[\w-]*\d[\w-]*")
+_CONFIGURATION_PROBLEMS = (Kind.ACCESS_DENIED, Kind.UNTRUSTED_SERVER, Kind.MISCONFIGURED, Kind.INVALID_SETTINGS)
 _NOT_CHECKED = Reason("the cluster has not been checked yet", code=Code.CHECKING_STATUS)
 
 
@@ -315,7 +317,9 @@ class Boot:
             self._last_wait = wait
             self._waiting_since = self._clock()
             self._reported_causes.clear()
-        cause = _WORDS_WITH_DIGITS.sub("", reason.message) if reason.code == Code.TEMPORAL_UNAVAILABLE else wait
+        cause = wait
+        if reason.code == Code.TEMPORAL_UNAVAILABLE:
+            cause = _WORDS_WITH_DIGITS.sub("", reason.message) + reason.hint
         if cause not in self._reported_causes:
             self._reported_causes.add(cause)
             launch.log(f"waiting: {reason}" + (f". Next: {reason.hint}" if reason.hint else ""))
@@ -339,8 +343,8 @@ def _join_request(cluster: str, name: str, peer_urls: tuple[str, ...]) -> JoinRe
 
 def _as_reason(error: CommandError | RPCError) -> Reason:
     failure = to_command_error(error)
-    # The usual hint for an outage suggests the local dev server, which `exec` never uses.
-    is_outage = failure.exit_code == UNAVAILABLE and not failure.reason_code
-    hint = "check TEMPORAL_ADDRESS and the Temporal server" if is_outage else failure.hint
+    hint = failure.hint
+    if isinstance(failure, TemporalFailure) and failure.kind in _CONFIGURATION_PROBLEMS:
+        hint += ". After you correct its profile or files, restart `memberflow exec`, which reads them only once"
     message = failure.message.removesuffix(f" ({failure.reason_code})")  # a Reason appends its code itself
     return Reason(message, hint, failure.reason_code or Code.TEMPORAL_UNAVAILABLE)

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from contextlib import contextmanager
+
 from pydantic import ValidationError
 from temporalio.client import Client
 from temporalio.service import RPCError
@@ -14,6 +17,7 @@ from memberflow.client.inspect import probe
 from memberflow.client.new_member import open_change_adding
 from memberflow.client.runs import Handle, find_run, read_change_request
 from memberflow.client.start import start
+from memberflow.client.temporal_errors import Kind, diagnose
 from memberflow.exec.disk import RunRef
 from memberflow.exec.observation import Ending, Followed, OpenChange
 from memberflow.membership.reasons.failures import Failure
@@ -33,11 +37,13 @@ class Temporal:
         self._client: Client | None = None
 
     async def probe(self, cluster: str, peer_urls: tuple[str, ...]) -> Probe:
-        return await probe(await self._connect(), self._settings, cluster, peer_urls)
+        with self._diagnosing():
+            return await probe(await self._connect(), self._settings, cluster, peer_urls)
 
     async def read_open_change(self, cluster: str, name: str, followed: Followed | None) -> OpenChange | None:
         """Return the open change that adds this member. The request of `followed` is not read again."""
-        status = await open_change_adding(await self._connect(), self._settings, cluster, name)
+        with self._diagnosing():
+            status = await open_change_adding(await self._connect(), self._settings, cluster, name)
         if status is None:
             return None
         run = RunRef(status.run.workflow_id, status.run.run_id)
@@ -84,8 +90,19 @@ class Temporal:
 
     async def _connect(self) -> Client:
         if self._client is None:
-            self._client = await connect(self._settings, self._runtime)
+            self._client = await connect(self._settings, self._runtime, offer_dev_server=False)
         return self._client
+
+    @contextmanager
+    def _diagnosing(self) -> Iterator[None]:
+        """Diagnose a failed request with the settings in use, because an operator may be editing the profile."""
+        try:
+            yield
+        except RPCError as error:
+            failure = diagnose(error, self._settings)
+            if failure.kind is Kind.OUTAGE and self._settings.uses_tls:
+                self._client = None  # only a new connection tells a rejected client certificate from an outage
+            raise failure from error
 
     async def _handle(self, run: RunRef) -> Handle:
         client = await self._connect()

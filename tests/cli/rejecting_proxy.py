@@ -13,11 +13,12 @@ import grpc
 
 class _RejectingHandler(grpc.GenericRpcHandler):
     def __init__(
-        self, channel: grpc.Channel, refused: dict[str, grpc.StatusCode], request_counts: Counter[str]
+        self, channel: grpc.Channel, refused: dict[str, grpc.StatusCode], request_counts: Counter[str], message: str
     ) -> None:
         self._channel = channel
         self._refused = refused
         self._request_counts = request_counts
+        self._message = message
 
     def service(self, details: Any) -> grpc.RpcMethodHandler:
         """Return a handler that forwards the raw request, unless its method is rejected."""
@@ -29,7 +30,7 @@ class _RejectingHandler(grpc.GenericRpcHandler):
 
         def handle(request: bytes, context: grpc.ServicerContext) -> bytes:
             if refusal:
-                context.abort(refusal, "rejected by the test proxy")
+                context.abort(refusal, self._message)
             try:
                 return forward(request, timeout=context.time_remaining(), metadata=metadata)
             except grpc.RpcError as error:
@@ -42,7 +43,10 @@ class _RejectingHandler(grpc.GenericRpcHandler):
 
 @contextmanager
 def rejecting_proxy(
-    address: str, refused: dict[str, grpc.StatusCode] | None = None, **more: grpc.StatusCode
+    address: str,
+    refused: dict[str, grpc.StatusCode] | None = None,
+    message: str = "rejected by the test proxy",
+    **more: grpc.StatusCode,
 ) -> Iterator[tuple[str, Counter[str]]]:
     """
     Run a proxy for the server at `address`, and yield its address and its request counts by method.
@@ -55,7 +59,7 @@ def rejecting_proxy(
     request_counts: Counter[str] = Counter()
     with grpc.insecure_channel(address) as channel:
         server = grpc.server(
-            futures.ThreadPoolExecutor(32), handlers=[_RejectingHandler(channel, refused, request_counts)]
+            futures.ThreadPoolExecutor(32), handlers=[_RejectingHandler(channel, refused, request_counts, message)]
         )
         port = server.add_insecure_port("127.0.0.1:0")
         server.start()
