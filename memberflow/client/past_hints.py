@@ -16,8 +16,7 @@ from temporalio.service import RPCError
 from memberflow.client.errors import CommandError
 from memberflow.client.inspect import probe
 from memberflow.client.runs import read_requested_peer_urls
-from memberflow.membership.model.status import ClusterStatus, Member, has_never_started
-from memberflow.membership.names import is_same_host
+from memberflow.membership.diagnosis.later_member import find_later_member, hint_for_later_member
 from memberflow.membership.reasons.failures import TIMEOUTS
 from memberflow.payloads.outcomes import Outcome
 from memberflow.settings import Settings
@@ -63,21 +62,11 @@ async def with_checked_hint(client: Client, settings: Settings, outcome: Outcome
     if result.status is None or result.status.cluster_id != outcome.cluster_id:
         return with_conditional_hint(outcome)
 
-    later_member = find_later_member(result.status, outcome, result.listed_peer_urls)
+    own_ids = {outcome.member_id, *outcome.leaving.values()}
+    later_member = find_later_member(result.status, outcome.member, result.listed_peer_urls, own_ids)
     if later_member is None:
         return outcome
-    hint = f"{later_member.label} has joined since, so leave its data alone. Run the change again if it is still wanted"
+    hint = hint_for_later_member(later_member)
     if outcome.failure in TIMEOUTS and (command := _FINAL_COMMAND.search(outcome.hint or "")):
         hint += f": {command[0]}"
     return outcome.model_copy(update={"hint": hint})
-
-
-def find_later_member(status: ClusterStatus, outcome: Outcome, peer_urls: tuple[str, ...]) -> Member | None:
-    """Return a member that has started with the new member's name or one of its peer URLs, other than the change's."""
-    own_ids = {outcome.member_id, *outcome.leaving.values()}
-    for member in (*status.voters, *status.learners):
-        if member.id in own_ids or has_never_started(status, member):
-            continue
-        if is_same_host(member.name, outcome.member) or member in status.members_at(peer_urls):
-            return member
-    return None

@@ -94,8 +94,8 @@ def test_watch_spares_the_voter_that_joined_after_a_learner_was_removed(harness,
     assert_hint_is_conditional(without_quorum, original, new.name)
 
 
-def test_watch_spares_the_voter_that_joined_while_the_change_was_held(harness):
-    """A change that waits for approval does not check the cluster, so its hint is outdated as soon as it ends."""
+def test_join_and_watch_spare_the_voter_that_joined_while_the_change_was_held(harness):
+    """A change that waits for approval does not check the cluster, so it finds the later member only afterward."""
     cluster = harness.cluster(1)
     join = cluster.join(new := cluster.new_member(), "--hold-before", "promote")
     join.start_member()
@@ -107,9 +107,9 @@ def test_watch_spares_the_voter_that_joined_while_the_change_was_held(harness):
     watching = harness.command("watch", cluster.name, new.name, "--json")
     eventually(lambda: "approval" in watching.stderr_so_far(), "the change to be shown")
     assert harness.run("resume", cluster.name, new.name).code == 0
-    result = watching.wait()
-    assert result.json["failure"] == Failure.REMOVED_BY_OTHERS, result
-    assert "has joined since, so leave its data alone" in result.json["hint"], result
+    for result in (join.wait(), watching.wait()):
+        assert result.json["failure"] == Failure.REMOVED_BY_OTHERS, result
+        assert "has joined since, so leave its data alone" in result.json["hint"], result
 
 
 def test_watch_keeps_the_command_of_a_replacement_that_timed_out(harness):

@@ -4,11 +4,17 @@ from __future__ import annotations
 
 import re
 from dataclasses import replace
+from unittest.mock import AsyncMock, Mock
 
 import pytest
-from status_builders import NEW_ID, NEW_URL, cluster, learner
+from status_builders import NEW_ID, NEW_URL, cluster, context, learner
 
-from memberflow.client.past_hints import advises_wiping, find_later_member, with_checked_hint
+from memberflow.client import past_hints
+from memberflow.client.past_hints import advises_wiping, with_checked_hint
+from memberflow.membership.diagnosis.later_member import find_later_member
+from memberflow.membership.reasons.failures import Failure
+from memberflow.membership.rules.promote import evaluate_promotion_verified
+from memberflow.membership.steps import ADD, PROMOTE
 from memberflow.payloads.outcomes import Outcome
 from support.repository import ROOT
 
@@ -46,18 +52,37 @@ async def test_other_hints_are_left_alone_without_a_check():
     [learner(), learner("other"), learner(url="http://10.0.0.8:2380"), learner("ETCD-9.example", url="http://a:2380")],
 )
 def test_started_member_with_the_name_or_a_peer_url_is_later(member):
-    assert find_later_member(cluster(3, member), FAILED, ("http://10.0.1.9:2380", NEW_URL)) == member
+    assert find_later_member(cluster(3, member), "etcd-9", ("http://10.0.1.9:2380", NEW_URL), {"f"}) == member
 
 
 @pytest.mark.parametrize(
-    ("member", "fields"),
+    ("member", "own_id"),
     [
-        (learner(), {"member_id": NEW_ID}),
-        (learner(), {"leaving": {"etcd-9": NEW_ID}}),
-        (replace(learner(), is_zombie=True), {}),
-        (learner("etcd-90", url="http://10.0.0.90:2380"), {}),
+        (learner(), NEW_ID),
+        (replace(learner(), is_zombie=True), "f"),
+        (learner("etcd-90", url="http://10.0.0.90:2380"), "f"),
     ],
-    ids=["own new member", "own old member", "zombie", "unrelated"],
+    ids=["own member", "zombie", "unrelated"],
 )
-def test_other_members_are_not_later(member, fields):
-    assert find_later_member(cluster(3, member), FAILED.model_copy(update=fields), (NEW_URL,)) is None
+def test_other_members_are_not_later(member, own_id):
+    assert find_later_member(cluster(3, member), "etcd-9", (NEW_URL,), {own_id}) is None
+
+
+@pytest.mark.parametrize("fields", [{}, {"member_id": NEW_ID}, {"leaving": {"etcd-9": NEW_ID}}])
+async def test_own_members_of_a_past_change_do_not_withdraw_its_hint(monkeypatch, fields):
+    status = cluster(3, learner())
+    monkeypatch.setattr(past_hints, "read_requested_peer_urls", AsyncMock())
+    monkeypatch.setattr(past_hints, "probe", AsyncMock(return_value=Mock(status=status, listed_peer_urls=())))
+    outcome = FAILED.model_copy(update={"hint": "empty its data directory", "cluster_id": status.cluster_id, **fields})
+    checked = await with_checked_hint(Mock(), None, outcome, 10)
+    assert (checked == outcome) is bool(fields)
+
+
+@pytest.mark.parametrize("evaluate", [ADD.evaluate, PROMOTE.evaluate, evaluate_promotion_verified])
+@pytest.mark.parametrize("is_old_member", [False, True])
+def test_change_whose_learner_was_removed_spares_a_later_member(evaluate, is_old_member):
+    """The old member of a replacement may have the same name, and is not a later one."""
+    removed = replace(context("f"), old_member_id=NEW_ID if is_old_member else None)
+    verdict = evaluate(cluster(3, learner()), removed)
+    assert verdict.code == Failure.REMOVED_BY_OTHERS
+    assert advises_wiping(verdict.hint) is is_old_member, verdict
