@@ -5,7 +5,9 @@ from __future__ import annotations
 import re
 import shlex
 
+import grpc
 import pytest
+from rejecting_proxy import rejecting_proxy
 
 from memberflow.payloads.ids import apply_id, change_id
 from support.env_files import read_env_file
@@ -206,3 +208,39 @@ def test_cancelled_removal_does_not_hide_other_removals_from_cancel(harness, tmp
     for command in cancel_commands(mistaken):
         assert harness.run(*command).code == 0
     assert harness.run("cancel", cluster.name, old.name).code == 0
+
+
+def test_cancel_of_an_open_removal_lists_the_changes_that_may_still_remove_the_member(harness):
+    cluster = harness.cluster()
+    cluster.policy = LOOSE
+    old, ahead, new = cluster.members[1], cluster.new_member(), cluster.new_member()
+    cluster.join(ahead).member_env()
+
+    def remove_and_cancel(*options, env=None):
+        assert cluster.remove(old.name, "--no-wait").wait().code == 0
+        result = harness.run("cancel", cluster.name, old.name, "--json", *options, env=env)
+        assert result.code == 0, result
+        assert result.json["outcome"] == "cancelled", result
+        return result
+
+    warning = f"Warning: another change may still remove {old.name}"
+    assert warning not in remove_and_cancel().stderr
+
+    cluster.replace(old.name, new)
+    replacement = cluster.workflow_id(new, "replace")
+    eventually(lambda: replacement in harness.executions.running(cluster.name), "visibility to list the replacement")
+    assert warning not in remove_and_cancel("--operation", "remove").stderr
+    denied = grpc.StatusCode.PERMISSION_DENIED
+    with rejecting_proxy(harness.server.address, ListWorkflowExecutions=denied) as (address, _):
+        assert warning in remove_and_cancel(env={**harness.env, "TEMPORAL_ADDRESS": address}).stderr
+
+    assert cluster.remove(old.name, "--no-wait").wait().code == 0
+    with rejecting_proxy(harness.server.address, GetWorkflowExecutionHistory=denied) as (address, _):
+        unreadable = harness.run("cancel", cluster.name, old.name, env={**harness.env, "TEMPORAL_ADDRESS": address})
+    assert f"{warning}. The open changes could not be looked up" in unreadable.stderr, unreadable
+    assert harness.run("watch", cluster.name, old.name, "--json").json["outcome"] == "cancelled"
+
+    result = remove_and_cancel()
+    assert f"{warning}. In progress: the replacement of {old.name} with {new.name}\n" in result.stderr, result
+    assert "only if" in result.stderr, result
+    assert harness.run(*suggested(result, "cancel"), "--json").json["workflow_id"] == replacement
