@@ -13,6 +13,7 @@ from temporalio.exceptions import ApplicationError
 from temporalio.service import RPCError, RPCStatusCode
 
 from memberflow.client.runs import find_run, holds_lock
+from memberflow.client.temporal_errors import summarize_rpc_error
 from memberflow.payloads.ids import lock_id
 
 T = TypeVar("T")
@@ -48,7 +49,7 @@ class TemporalClient:
             return future.result(_CALL_TIMEOUT)
         except TimeoutError:
             future.cancel()
-            raise
+            raise TimeoutError(f"Temporal timed out after {_CALL_TIMEOUT:.0f}s") from None
 
     def call_or_default(self, lookup: Coroutine[Any, Any, T], default: T) -> T:
         """Run a lookup of other changes like `call`, but return `default` if it fails, so that it blocks no change."""
@@ -107,5 +108,5 @@ class TemporalClient:
 
 
 def _describe_failed_lookup(error: Exception) -> str:
-    cause = str(error) or f"timed out after {_CALL_TIMEOUT:.0f}s"
+    cause = summarize_rpc_error(error) if isinstance(error, RPCError) else error
     return f"cannot look up other changes in Temporal ({cause})"
