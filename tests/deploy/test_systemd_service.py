@@ -9,16 +9,21 @@ import textwrap
 from uuid import uuid4
 
 import pytest
+import trustme
 from bare_debian import copy_repository
+from production_temporal import PROFILE
 from provisioning import code_blocks, documented_command, run
 
 from memberflow.local.processes import free_port
 from support.harness.dev_server import temporal_cli
+from support.harness.reverse_proxy import ReverseProxy, forward_to, server_tls
 from support.harness.secure_cluster import SecureCluster
 from support.repository import ROOT
 
 TIMEOUT = 10 * 60
 GUIDE = (ROOT / "docs" / "deploy.md").read_text()
+SECTION = GUIDE.partition("\n## systemd\n")[2].partition("\n## ")[0]
+INSTALL, INSTALL_CERTIFICATES, CHECK = re.findall(r"^```sh\n(.*?)^```", SECTION, re.MULTILINE | re.DOTALL)
 UNINSTALL_EXEC, UNINSTALL_WORKER, *UNINSTALL_CLI = code_blocks("### Uninstall")
 
 
@@ -57,12 +62,10 @@ def test_documented_systemd_service_works_and_uninstalls_without_leaving_a_secre
     """The worker reads copies of root's credential files, serves /readyz, and stops within its timeout."""
     installed = bare_debian.install("systemd-sysv", "dbus", "python3", "curl")
     assert installed.code == 0, installed
-    section = GUIDE.partition("\n## systemd\n")[2].partition("\n## ")[0]
-    install, check = re.findall(r"^```sh\n(.*?)^```", section, re.MULTILINE | re.DOTALL)
-    [renew_certificates] = re.findall(r"`(cd /etc/memberflow/files [^`]+)`", section)
-    [set_up] = re.findall(r"`([^`]+ setup prod)`", section)
-    [add_cluster] = re.findall(r"`([^`]+ setup second)`", section)
-    [copy_loop] = re.findall(r"^for .*?^done$", install, re.MULTILINE | re.DOTALL)
+    [renew_certificates] = re.findall(r"`(cd /etc/memberflow/files [^`]+)`", SECTION)
+    [set_up] = re.findall(r"`([^`]+ setup prod)`", SECTION)
+    [add_cluster] = re.findall(r"`([^`]+ setup second)`", SECTION)
+    [copy_loop] = re.findall(r"^for .*?^done$", INSTALL, re.MULTILINE | re.DOTALL)
     second_env = " ".join(f"{name}={shlex.quote(value)}" for name, value in etcdctl_env(clusters[1]).items())
     metrics, queue, home = f"127.0.0.1:{free_port()}", uuid4().hex, bare_debian.directory / "root"
     shutil.rmtree(home)
@@ -81,9 +84,9 @@ def test_documented_systemd_service_works_and_uninstalls_without_leaving_a_secre
         {set_up}
         memberflow down
         echo MEMBERFLOW_METRICS={metrics} MEMBERFLOW_TASK_QUEUE={queue} | tr ' ' '\\n' >/etc/memberflow/worker.env
-        {install}
+        {INSTALL}
         export MEMBERFLOW_TASK_QUEUE={queue}
-        ({check})  # what follows is the next login
+        ({CHECK})  # what follows is the next login
         {second_env} {add_cluster}
         memberflow down
         cd /etc/memberflow
@@ -116,6 +119,51 @@ def test_documented_systemd_service_works_and_uninstalls_without_leaving_a_secre
     assert "memberflow" not in (bare_debian.directory / "etc/group").read_text()
     assert list((bare_debian.directory / "etc/memberflow").iterdir()) == []
     assert list((home / ".config/temporalio").iterdir()) == []
+
+
+@pytest.mark.timeout(3 * TIMEOUT)
+def test_documented_renewal_of_temporals_certificates_shows_a_mistake(bare_debian, server, dist, tmp_path):
+    """Only root can read the originals. On a busy machine, the worker takes longer than the documented five seconds."""
+    installed = bare_debian.install("systemd-sysv", "dbus", "python3", "curl")
+    assert installed.code == 0, installed
+    home = bare_debian.directory / "root"
+    shutil.rmtree(home)
+    copy_repository(home)
+    ca = trustme.CA()
+    first, renewed = ca.issue_cert("worker"), ca.issue_cert("worker")
+    for name, certificate, key in (("first", first, first), ("wrong", renewed, first), ("renewed", renewed, renewed)):
+        (tmp_path / name).mkdir()
+        ca.cert_pem.write_to_path(tmp_path / name / "servers-ca.crt")
+        certificate.cert_chain_pems[0].write_to_path(tmp_path / name / "caller.crt")
+        key.private_key_pem.write_to_path(tmp_path / name / "caller.key")
+    script = f"""
+        umask 077
+        chmod 600 {tmp_path}/*/*
+        (cd {dist} && {documented_command("install -D")})
+        install -D -m 0644 /dev/null /etc/memberflow/clusters.toml
+        echo MEMBERFLOW_TASK_QUEUE={uuid4().hex} >/etc/memberflow/worker.env
+        ({INSTALL})
+        mkdir -p ~/.config/temporalio
+        wait_for_log() {{
+            invocation=$(systemctl show memberflow --property=InvocationID --value)
+            timeout 90 sh -c "until journalctl _SYSTEMD_INVOCATION_ID=$invocation | grep '$1'; do sleep 0.2; done"
+        }}
+        (cd {tmp_path}/first; {INSTALL_CERTIFICATES})
+        wait_for_log "worker started"
+        (cd {tmp_path}/wrong; {INSTALL_CERTIFICATES}) || true
+        wait_for_log "the client key does not match"
+        timeout 90 sh -c 'while systemctl is-active memberflow; do sleep 0.2; done'
+        (cd {tmp_path}/renewed; {INSTALL_CERTIFICATES})
+        wait_for_log "worker started"
+        {UNINSTALL_WORKER}
+        {"".join(UNINSTALL_CLI)}
+        """
+    with ReverseProxy(forward_to(server.address), server_tls(ca.issue_cert("127.0.0.1"), ca)) as proxy:
+        (home / "temporal.toml").write_text(PROFILE.replace("10.0.0.30:7233", proxy.address))
+        result = bare_debian.boot(script, tmp_path.parent, {}, timeout=TIMEOUT)
+    assert result.code == 0, result
+    assert "activating" in result.stdout.splitlines(), result
+    assert list((bare_debian.directory / "etc/memberflow").iterdir()) == []
 
 
 @pytest.mark.timeout(3 * TIMEOUT)
