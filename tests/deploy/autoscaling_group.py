@@ -78,8 +78,9 @@ class AutoscalingGroup(ContainerNetwork):
         self.worker, _ = self._run(settings | {"hostname": "worker"}, [])
         self.wait_for_log(self.worker, "worker started")
 
-    def write_clusters_file(self, replace_dead_after: str = "15s") -> None:
-        text = CLUSTERS_FILE.replace('"10m"', f'"{replace_dead_after}"').replace("10.0.0.0/24", self.subnet)
+    def write_clusters_file(self, replace_dead_after: str = "15s", stall_timeout: str = "5m") -> None:
+        durations = f'"{replace_dead_after}"\nstall_timeout = "{stall_timeout}"'
+        text = CLUSTERS_FILE.replace('"10m"', durations).replace("10.0.0.0/24", self.subnet)
         if self.cluster_id:
             text = text.replace("]\n", f']\ncluster_id = "{self.cluster_id}"\n', 1)
         (self._config / "new.toml").write_text(text)

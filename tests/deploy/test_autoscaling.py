@@ -75,13 +75,20 @@ def test_dead_leader_is_retired_before_its_successor_is_launched(group, writer):
 
 @pytest.mark.parametrize("fault", ["hung_disk", "crash_loop", "cut_off"])
 def test_sick_machine_does_not_block_its_own_replacement(group, writer, fault):
-    """The voter is never `down` for long, so `replace_dead_after` does not apply, and its successor has to wait."""
+    """
+    The voter is never `down` for long, so `replace_dead_after` does not apply, and its successor has to wait.
+
+    A hung disk blocks either the database or only the WAL, whichever etcd syncs first. With the WAL, the successor's
+    join holds the lock until `stall_timeout`, whose default is as long as this test waits.
+    """
+    group.write_clusters_file(stall_timeout="1m")
     sick = next(name for name in group.machines if name != leader(group))
     with getattr(group, fault)(sick):
         group.launch()
         group.run_hook(sick)
     group.destroy(sick)
     group.run_hook(sick)
+    group.write_clusters_file()
     check(group, writer)
 
 
