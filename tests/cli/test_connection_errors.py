@@ -152,7 +152,8 @@ async def test_server_certificate_is_diagnosed_before_and_after_connecting(serve
         configure(proxy.address, server_ca_cert=CA_PEM)
         client = await connect(read_settings(), RUNTIME)
         proxy.restart(forward_to(server.address), server_tls(certificate))
-        first, later = await connection_error(), await request_error(client)
+        first = await connection_error()
+        later = await request_error(client)
     assert_diagnosis(first, UNAVAILABLE, message, hint, offers_dev_server=case.startswith("expired"))
     assert_diagnosis(later, UNAVAILABLE, message, hint)
     assert "server certificate" in first.message
@@ -328,7 +329,8 @@ async def test_proxy_page_is_diagnosed_before_and_after_connecting(server, confi
         configure(proxy.address)
         client = await connect(read_settings(), RUNTIME)
         proxy.restart(error_page(status, body))
-        first, later = await connection_error(), await request_error(client)
+        first = await connection_error()
+        later = await request_error(client)
     assert_diagnosis(first, code, message, hint, offers_dev_server=code == UNAVAILABLE)
     assert_diagnosis(later, code, message, hint)
 
@@ -339,7 +341,8 @@ async def test_other_proxy_page_is_not_an_outage(server, configure):
         configure(proxy.address)
         client = await connect(read_settings(), RUNTIME)
         proxy.restart(error_page(400, PAGE))
-        first, later = await connection_error(), await request_error(client)
+        first = await connection_error()
+        later = await request_error(client)
     assert_diagnosis(first, UNAVAILABLE, "a proxy responded with HTTP status 400", "TEMPORAL_ADDRESS")
     assert_diagnosis(later, FAILED, "a proxy responded with HTTP status 400", "")
 
@@ -360,7 +363,8 @@ async def test_message_that_quotes_a_tls_error_is_not_diagnosed_as_one(server, c
         configure(address)
         client = await connect(read_settings(), RUNTIME)
         refused |= dict.fromkeys(("GetSystemInfo", "DescribeNamespace"), grpc.StatusCode.INTERNAL)
-        first, later = await connection_error(), await request_error(client)
+        first = await connection_error()
+        later = await request_error(client)
     assert_diagnosis(first, UNAVAILABLE, f"is unreachable: {quote}", "TEMPORAL_ADDRESS")
     assert_diagnosis(later, FAILED, f"rejected the request: {quote}", "")
 

@@ -213,7 +213,9 @@ def test_cancelled_removal_does_not_hide_other_removals_from_cancel(harness, tmp
 def test_cancel_of_an_open_removal_lists_the_changes_that_may_still_remove_the_member(harness):
     cluster = harness.cluster()
     cluster.policy = LOOSE
-    old, ahead, new = cluster.members[1], cluster.new_member(), cluster.new_member()
+    old = cluster.members[1]
+    ahead = cluster.new_member()
+    new = cluster.new_member()
     cluster.join(ahead).member_env()
 
     def remove_and_cancel(*options, env=None):
