@@ -11,7 +11,8 @@ from temporalio.service import RPCError
 
 from memberflow.cli.session import connect_with_worker
 from memberflow.cli.terminal import MAX_WAIT_WIDTH, print_hint, print_stderr
-from memberflow.client.errors import REFUSED, UNAVAILABLE, CommandError, to_command_error
+from memberflow.client.error_conversion import to_command_error
+from memberflow.client.errors import REFUSED, UNAVAILABLE, CommandError
 from memberflow.membership.reasons.codes import Code
 from memberflow.membership.reasons.errors import ClusterUnreachable
 from memberflow.membership.reasons.failures import Failure

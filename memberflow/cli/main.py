@@ -12,6 +12,7 @@ from typer.exceptions import TyperException
 
 from memberflow.cli.app import COMMANDS, app
 from memberflow.cli.terminal import error_to_json, output_mode, print_failure, print_json, requested_format
+from memberflow.client.error_conversion import to_command_error
 from memberflow.client.errors import DONE, FAILED, INTERRUPTED, USAGE, CommandError, exit_immediately
 
 for command in COMMANDS:
@@ -35,8 +36,6 @@ def run_command() -> None:
     except SystemExit as error:
         code = error.code if isinstance(error.code, int) else FAILED
     except Exception as error:  # noqa: BLE001  (a crash during interpreter shutdown would mask the exit code)
-        from memberflow.client.errors import to_command_error
-
         code = print_failure(to_command_error(error))
     exit_immediately(code)
 

@@ -16,7 +16,8 @@ from temporalio.service import RPCError
 
 from memberflow.client import control
 from memberflow.client.change_status import find_unstarted_join, read_change_status
-from memberflow.client.errors import DONE, REFUSED, STILL_RUNNING, CommandError, to_command_error
+from memberflow.client.error_conversion import to_command_error
+from memberflow.client.errors import DONE, REFUSED, STILL_RUNNING, CommandError
 from memberflow.client.inspect import fetch_change_plan, probe
 from memberflow.client.outcomes import exit_code
 from memberflow.client.runs import Handle, find_run

@@ -12,7 +12,8 @@ from typing import Any, NoReturn
 from temporalio.service import RPCError
 
 from memberflow.client.connect import caller_identity
-from memberflow.client.errors import USAGE, CommandError, to_command_error
+from memberflow.client.error_conversion import to_command_error
+from memberflow.client.errors import USAGE, CommandError
 from memberflow.client.start import make_request
 from memberflow.client.temporal_errors import Kind, TemporalFailure
 from memberflow.exec import launch

@@ -27,7 +27,8 @@ from temporalio.client import Client
 from temporalio.service import RPCError
 
 from memberflow.client.connect import check_namespace, connect
-from memberflow.client.errors import FAILED, UNAVAILABLE, USAGE, CommandError, to_command_error
+from memberflow.client.error_conversion import to_command_error
+from memberflow.client.errors import FAILED, UNAVAILABLE, USAGE, CommandError
 from memberflow.client.temporal_errors import summarize_rpc_error
 from memberflow.local.processes import free_port
 from memberflow.monitoring.metrics import readiness_problem

@@ -16,7 +16,8 @@ from temporalio.service import RPCError, RPCStatusCode
 
 from memberflow.cli.run_change import follow_on_terminal
 from memberflow.client import follow
-from memberflow.client.errors import FAILED, UNAVAILABLE, USAGE, CommandError, to_command_error
+from memberflow.client.error_conversion import to_command_error
+from memberflow.client.errors import FAILED, UNAVAILABLE, USAGE, CommandError
 from memberflow.local.processes import free_port
 from memberflow.payloads.ids import apply_id
 from memberflow.settings import quiet_runtime
