@@ -5,6 +5,9 @@ from __future__ import annotations
 import re
 import shlex
 import subprocess
+from contextlib import closing, contextmanager
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from threading import Thread
 
 from memberflow.local.processes import free_port
 from memberflow.membership.reasons.codes import Code
@@ -70,3 +73,54 @@ def test_hints_repair_a_corrupt_alarm_that_blames_the_majority(harness, tmp_path
     assert running.wait().code == 0
     eventually(lambda: list(states(harness, cluster).values()) == ["healthy"] * 3, "three healthy voters")
     assert cluster.accepts_writes()
+
+
+class Forbidden(BaseHTTPRequestHandler):
+    def do_POST(self) -> None:
+        self.rfile.read(int(self.headers["Content-Length"]))
+        self.send_error(403)
+
+    def log_message(self, *_: object) -> None:
+        pass
+
+
+@contextmanager
+def web_server_that_forbids_posts(port):
+    with ThreadingHTTPServer(("127.0.0.1", port), Forbidden) as server:
+        Thread(target=server.serve_forever).start()
+        try:
+            yield
+        finally:
+            server.shutdown()
+
+
+def test_hint_restores_the_voters_that_a_403_at_the_learners_peer_url_has_stopped(harness):
+    """Each leader in turn takes the 403 for its own removal. Afterwards, the same join finishes."""
+    cluster = harness.cluster(fresh=True)
+    cluster.single_use = True
+    voters = list(cluster.members)
+    with closing(cluster.client(cluster.leader())) as client:
+        client.put("kept", "yes")
+    new = cluster.new_member()
+
+    def stopped_voters():
+        return [voter for voter in voters if voter.process.exit_code() is not None]
+
+    with web_server_that_forbids_posts(new.peer_port):
+        join = cluster.join(new)
+        eventually(lambda: len(stopped_voters()) == 2, "the loss of quorum")
+        status = harness.run("status", cluster.name, "--json")
+    assert status.json["reason_code"] == "ClusterUnreachable", status
+    for text in ("`permanently removed`, keep their data", f"403 at the learner's peer URL {new.peer_url}", "NO_PROXY"):
+        assert text in status.json["hint"], status
+
+    for voter in stopped_voters():
+        assert "permanently removed" in voter.process.log.read_text()
+        cluster.revive(voter)
+    join.start_member()
+    result = join.wait()
+    assert result.code == 0, result
+    assert result.json["voters"] == sorted(member.name for member in cluster.members), result
+    with closing(cluster.client(new)) as client:
+        value, _ = client.get("kept")
+    assert value == b"yes"

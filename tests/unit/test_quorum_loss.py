@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import pytest
-from status_builders import voter
+from status_builders import learner, voter
 
+from memberflow.client.past_hints import advises_wiping
 from memberflow.membership.diagnosis.quorum_loss import quorum_loss_error
 from memberflow.membership.model.status import Member
 
@@ -46,6 +47,18 @@ def test_quorum_loss_is_explained(members, unresponsive, message, hint):
     error = quorum_loss_error(tuple(members), unresponsive)
     assert message in str(error)
     assert hint in error.hint
+
+
+@pytest.mark.parametrize("unresponsive", [voter(2), UNSTARTED_VOTER])
+@pytest.mark.parametrize("name", ["", "etcd-9"])
+def test_only_a_learner_with_an_http_peer_url_adds_the_advice_about_403(unresponsive, name):
+    def hint(url):
+        return quorum_loss_error((voter(1), unresponsive, learner(name, url=url)), {unresponsive.id: REFUSED}).hint
+
+    usual_advice, addition = hint("http://10.0.0.7:2380").splitlines()
+    assert "403 at the learner's peer URL http://10.0.0.7:2380" in addition
+    assert not advises_wiping(addition)
+    assert hint("https://10.0.0.7:2380") == usual_advice.replace("http://10.0.0.7", "https://10.0.0.7")
 
 
 def test_election_is_not_quorum_loss():

@@ -28,8 +28,26 @@ def quorum_loss_error(members: tuple[Member, ...], unresponsive: Mapping[str, st
 
     never_started = [m for m in unresponsive_voters if not m.name]
     if never_started and responsive_count + len(never_started) >= majority:
-        return _never_started_error(summary, members, never_started[0])
+        error = _never_started_error(summary, members, never_started[0])
+    else:
+        error = _unresponsive_voters_error(summary, voters, unresponsive)
 
+    # etcd takes any 403 from a peer URL for its own removal (`checkPostResponse` in rafthttp/util.go, 3.5 to 3.7). With
+    # an https URL, a proxy's refusal of the tunnel is harmless.
+    learner_urls = [url for m in members if m.is_learner for url in m.peer_urls if url.startswith("http://")]
+    if learner_urls:
+        error.hint += (
+            "\nIf the voters log `permanently removed`, keep their data: a proxy or a web server responds with 403 at "
+            f"the learner's peer URL {' or '.join(learner_urls)}. Correct that before you restart them, for example in "
+            "the NO_PROXY of every voter, including those that still run"
+        )
+    return error
+
+
+def _unresponsive_voters_error(
+    summary: str, voters: list[Member], unresponsive: Mapping[str, str]
+) -> ClusterUnreachable:
+    unresponsive_voters = [m for m in voters if m.id in unresponsive]
     causes = "; ".join(f"{m.name or m.label} is unresponsive ({unresponsive[m.id]})" for m in unresponsive_voters)
     error = ClusterUnreachable(f"{summary}; {causes}")
     recovery = "restore a snapshot"
