@@ -39,10 +39,18 @@ class LocalTemporal:
         Raises CommandError if they fail to start, or are running with a different clusters file or task queue.
         """
         from memberflow.local.background import check_state_directory, find, start
-        from memberflow.settings import clusters_file, is_temporal_configured, state_dir, task_queue
+        from memberflow.settings import (
+            clusters_file,
+            describe_missing_address,
+            is_temporal_configured,
+            state_dir,
+            task_queue,
+        )
 
         if is_temporal_configured():
             return
+        if describe_missing_address():
+            return  # connecting reports it
         file = clusters_file().absolute()
         server = find(state_dir())
         if server:

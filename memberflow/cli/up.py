@@ -57,7 +57,7 @@ def up(
     from memberflow.cli.session import local_temporal
     from memberflow.client.errors import USAGE, CommandError
     from memberflow.local.background import start
-    from memberflow.settings import clusters_file, is_temporal_configured, state_dir
+    from memberflow.settings import clusters_file, state_dir
 
     file = (clusters or clusters_file()).absolute()
     if not file.exists():
@@ -70,10 +70,25 @@ def up(
         options = ", ".join(f"{name.replace('_', ' ')}: {actual[name] or 'none'}" for name in conflicts)
         message = f"the dev server is already running with different options ({options})"
         raise CommandError(USAGE, message, "stop it first: `memberflow down`")
-    if is_temporal_configured():
-        print_stderr("Warning: another Temporal is configured, so other commands will not use this dev server.")
+    _warn_of_temporal_settings()
     local_temporal.background.export_address()
     run(_up(local_temporal.background, detach=detach), json=json, output=output)
+
+
+def _warn_of_temporal_settings() -> None:
+    """Warn if the user's Temporal settings keep other commands from using the dev server."""
+    from memberflow.membership.reasons.errors import InvalidConfiguration
+    from memberflow.settings import describe_missing_address, is_temporal_configured
+
+    try:
+        if is_temporal_configured():
+            print_stderr("Warning: another Temporal is configured, so other commands will not use this dev server.")
+            return
+        problem = describe_missing_address()
+    except InvalidConfiguration as error:
+        problem = str(error)
+    if problem:
+        print_stderr(f"Warning: other commands will be refused instead of using this dev server: {problem}.")
 
 
 async def _up(background: SupervisorConnection, *, detach: bool) -> int:

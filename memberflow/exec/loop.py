@@ -11,7 +11,7 @@ from typing import Any, NoReturn
 
 from temporalio.service import RPCError
 
-from memberflow.client.connect import caller_identity
+from memberflow.client.connect import MISSING_ADDRESS_HINT, caller_identity
 from memberflow.client.error_conversion import to_command_error
 from memberflow.client.errors import USAGE, CommandError
 from memberflow.client.start import make_request
@@ -32,7 +32,7 @@ from memberflow.membership.reasons.commands import format_command
 from memberflow.membership.reasons.failures import Failure
 from memberflow.membership.reasons.reason import Reason
 from memberflow.payloads.requests import JoinRequest, NewMemberRequest, ReplaceRequest
-from memberflow.settings import is_temporal_configured
+from memberflow.settings import describe_missing_address, is_temporal_configured
 
 # All durations are in seconds.
 _DISK_POLL_INTERVAL = 0.2
@@ -56,8 +56,9 @@ async def boot(cluster: str, etcd: EtcdCommand, claimant: str, cluster_id: str) 
     if decide(observed) is Action.BOOTSTRAP:
         _bootstrap(etcd, cluster_id)
     if not is_temporal_configured():
-        message = f"{etcd.name} has no data in {etcd.data_dir}, and no Temporal server is configured"
-        hint = "set TEMPORAL_ADDRESS; a join may remove a voter, so all members must share one cluster lock"
+        problem = describe_missing_address() or "no Temporal server is configured"
+        message = f"{etcd.name} has no data in {etcd.data_dir}, and {problem}"
+        hint = f"{MISSING_ADDRESS_HINT}; a join may remove a voter, so all members must share one cluster lock"
         raise CommandError(USAGE, message, hint)
     loop = Boot(etcd, observed, Temporal())
     launch.log(f"this machine ({etcd.name}) has no data in {etcd.data_dir}")

@@ -397,6 +397,19 @@ def test_commands_doctor_and_worker_give_the_same_diagnosis(harness, configure):
             assert "server certificate from an unknown CA" in result.stdout + result.stderr, result
 
 
+def test_doctor_warns_of_an_unknown_key_whether_or_not_it_connects(harness, configure):
+    with ReverseProxy(forward_to(harness.server.address), server_tls(SERVER)) as proxy:
+        for tls, level in (({"server_ca_cert": CA_PEM}, "ok"), ({}, "fail")):
+            env = {**harness.env, **configure(proxy.address, server_ca_path="sekret", **tls)}
+            result = harness.run("doctor", "--json", env=env)
+            checks = {check["check"]: check for check in result.json["checks"]}
+            assert checks["Temporal"]["level"] == level, result
+            assert checks["Temporal profile"]["level"] == "warn", result
+            assert checks["Temporal profile"]["code"] == "UnknownProfileKey", result
+            assert "`server_ca_path`" in checks["Temporal profile"]["message"], result
+            assert "sekret" not in result.stdout + result.stderr
+
+
 def test_missing_namespace_is_created_by_the_suggested_command(harness):
     env = {**harness.env, "TEMPORAL_NAMESPACE": f"new-{uuid4().hex}"}
     [command] = re.findall(r"`temporal ([^`]+)`", harness.run("changes", "prod", "--json", env=env).json["hint"])

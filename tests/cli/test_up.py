@@ -21,6 +21,7 @@ from memberflow.local.background import launch, start
 from memberflow.local.processes import free_port
 from memberflow.local.programs import TEMPORAL, check_version
 from support.env_files import read_env_file
+from support.harness.command import run_in_shell
 from support.harness.core import eventually
 from support.harness.dev_server import temporal_cli
 from support.harness.etcd_tools import require_root
@@ -171,7 +172,8 @@ def test_dev_server_ignores_the_users_temporal_configuration(machine, tmp_path, 
     monkeypatch.setenv("TEMPORAL_ENV", "missing")
     machine.write_clusters_file()
     background = start(machine.directory, Path(machine.env["MEMBERFLOW_CLUSTERS"]), print, idle=2.0)
-    result = machine.run("changes", "prod", XDG_CONFIG_HOME=str(tmp_path / "xdg"), TEMPORAL_TLS="true")
+    hostile = {"XDG_CONFIG_HOME": str(tmp_path / "xdg"), "TEMPORAL_TLS": "true"}
+    result = machine.run("changes", "prod", TEMPORAL_ADDRESS=background.info["address"], **hostile)
     background.connection.close()
     assert result.code == 0, result
     eventually(lambda: not machine.is_locked(), "the idle shutdown")
@@ -384,6 +386,54 @@ def test_hint_and_emergency_procedure_bypass_the_profile_of_an_unreachable_tempo
     assert result.returncode == 0, result
     assert "Starting a local Temporal dev server" in result.stderr
     assert bypass in (ROOT / "docs" / "deploy.md").read_text()
+
+
+@pytest.fixture
+def mistyped_profile(machine, tmp_path):
+    """Give the machine a token, and a default file whose address is in a table that the SDK ignores."""
+    profile = tmp_path / "temporalio" / "temporal.toml"
+    profile.parent.mkdir()
+    profile.write_text('[profiles.default]\naddress = "temporal.example:7233"\n')
+    machine.env |= {"XDG_CONFIG_HOME": str(tmp_path), "TEMPORAL_API_KEY": "sekret", "TEMPORAL_ADDRESS": ""}
+    return profile
+
+
+def test_settings_without_an_address_do_not_start_dev_server(harness, machine, mistyped_profile, tmp_path):
+    """The dev server would bypass the team's lock. It is offered only to the commands that can use it."""
+    cluster = harness.cluster()
+    etcd = ("true", "--name=etcd-4", f"--data-dir={tmp_path}/data", "--initial-advertise-peer-urls=http://a:2380")
+    for command in (
+        ("join", cluster.name, "etcd-4", "--peer-url", "http://127.0.0.1:9", "--until", "added"),
+        ("retire", cluster.name, "etcd-4"),
+        ("setup", cluster.name),
+        ("doctor",),
+        ("worker",),
+        ("exec", cluster.name, "--", *etcd),
+    ):
+        result = machine.run(*command)
+        output = result.stdout + result.stderr
+        assert result.code == 2, result
+        assert f"{mistyped_profile} (profiles: none; unknown key `profiles`), TEMPORAL_API_KEY" in output, result
+        assert "TEMPORAL_PROFILE" in output, result
+        assert ("team's cluster lock" in output) is (command[0] not in ("worker", "exec")), result
+        assert "sekret" not in output
+    assert not machine.directory.exists()
+
+    bypass = machine.run("status", cluster.name).stderr.splitlines()[-1]
+    bypassed = run_in_shell(machine.env, f"{bypass}; memberflow status {cluster.name}")
+    assert bypassed.code == 0, bypassed
+
+
+@pytest.mark.parametrize("env", [{}, {"TEMPORAL_PROFILE": "missing"}], ids=["no address", "no such profile"])
+def test_up_only_warns_of_settings_without_an_address(machine, mistyped_profile, env):
+    """Other commands are refused even though the dev server is running."""
+    machine.write_clusters_file()
+    assert machine.run("fetch", **env).code == 0
+    up = machine.run("up", "--detach", **env)
+    assert up.code == 0, up
+    assert "Warning: other commands will be refused" in up.stderr, up
+    assert machine.run("changes", "prod", **env).code == 2
+    assert machine.run("down", "--json", **env).json["stopped"] is True
 
 
 def test_no_temporal_and_no_clusters_file(machine):

@@ -195,6 +195,8 @@ class Code(StrEnum):
     CLUSTER_ID_REPEATED = "ClusterIDRepeated"
     #: The clusters file has an error, and its last valid version is in use.
     CONFIGURATION_INVALID = "ConfigurationInvalid"
+    #: Temporal's configuration file has a key that the SDK ignores.
+    UNKNOWN_PROFILE_KEY = "UnknownProfileKey"
     #: A certificate has expired or expires within 30 days.
     CERTIFICATE_EXPIRING = "CertificateExpiring"
     #: A certificate, key or password file is unusable or insecure.

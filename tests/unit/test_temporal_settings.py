@@ -1,0 +1,119 @@
+"""Temporal's variables and profiles: settings without an address, unknown keys, and secrets in place of a path."""
+
+from __future__ import annotations
+
+import base64
+import os
+
+import pytest
+from cryptography.hazmat.primitives.asymmetric import ed25519, rsa
+from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
+
+from memberflow.membership.reasons.errors import InvalidConfiguration
+from memberflow.settings import describe_missing_address, is_temporal_configured, read_settings, unknown_profile_key
+
+
+@pytest.fixture(autouse=True)
+def default_file(monkeypatch, tmp_path):
+    """Unset Temporal's variables, and return the path of the default configuration file, which does not exist yet."""
+    for name in list(os.environ):
+        if name.startswith("TEMPORAL_"):
+            monkeypatch.delenv(name)
+    monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path))
+    (tmp_path / "temporalio").mkdir()
+    return tmp_path / "temporalio" / "temporal.toml"
+
+
+@pytest.mark.parametrize(
+    ("text", "details"),
+    [
+        ('[profiles.default]\naddress = "temporal:7233"', "(profiles: none; unknown key `profiles`)"),
+        ('[profile.prod]\naddress = "temporal:7233"\n[profile.dev]', "(profiles: dev, prod)"),
+        ('[profile.default]\nadress = "temporal:7233"', "(profiles: default; unknown key `adress`)"),
+        ('# a comment\n  api_key = "sekret"', "(profiles: none; unknown key `api_key`)"),
+        ('[profile.default]\naddress = ""', "(profiles: default)"),
+        ("[profile]", "(profiles: none)"),
+    ],
+)
+def test_default_file_without_an_address_is_named_with_its_profiles(default_file, text, details):
+    default_file.write_text(text)
+    assert not is_temporal_configured()
+    assert describe_missing_address().endswith(f": {default_file} {details}")
+
+
+@pytest.mark.parametrize("text", ["", "\n  # [profile.default]\n\n"])
+def test_empty_file_counts_only_if_a_variable_names_it(default_file, monkeypatch, text):
+    default_file.write_text(text)
+    assert describe_missing_address() == ""
+    monkeypatch.setenv("TEMPORAL_CONFIG_FILE", str(default_file))
+    assert str(default_file) in describe_missing_address()
+
+
+@pytest.mark.parametrize("name", ["PROFILE", "NAMESPACE", "API_KEY", "TLS", "TLS_CLIENT_KEY_DATA"])
+def test_variable_counts_unless_it_is_empty(monkeypatch, name):
+    monkeypatch.setenv("TEMPORAL_ADDRESS", "")
+    monkeypatch.setenv(f"TEMPORAL_{name}", "")
+    assert describe_missing_address() == ""
+    monkeypatch.setenv(f"TEMPORAL_{name}", "sekret")
+    assert describe_missing_address().endswith(f": TEMPORAL_{name}")
+
+
+def test_dev_null_bypasses_all_settings(default_file, monkeypatch):
+    default_file.write_text('[profile.default]\naddress = "temporal:7233"')
+    monkeypatch.setenv("TEMPORAL_API_KEY", "sekret")
+    monkeypatch.setenv("TEMPORAL_TLS_CLIENT_KEY_PATH", "/no/such/caller.key")
+    monkeypatch.setenv("TEMPORAL_CONFIG_FILE", "/dev/null")
+    assert not is_temporal_configured()
+    assert describe_missing_address() == ""
+
+
+@pytest.mark.parametrize(
+    ("line", "key"),
+    [
+        ('apikey = "sekret"', "apikey"),
+        ('tls = { server_ca_path = "unknown field `sekret`, expected" }', "server_ca_path"),
+        ('api_key = "sekret"', ""),
+    ],
+)
+def test_unknown_key_is_named_and_not_refused(default_file, line, key):
+    default_file.write_text(f'[profile.default]\naddress = "temporal:7233"\n{line}')
+    assert unknown_profile_key() == key
+    assert read_settings().address == "temporal:7233"
+
+
+def spellings(key):
+    """Return the ways to paste a private key: as PEM, without its newlines, as its base64 body, and encoded again."""
+    pem = key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()).decode()
+    return pem, pem.replace("\n", ""), "".join(pem.splitlines()[1:-1]), base64.b64encode(pem.encode()).decode()
+
+
+PASTED_KEYS = (*spellings(ed25519.Ed25519PrivateKey.generate()), *spellings(rsa.generate_private_key(65537, 2048)))
+
+
+@pytest.mark.parametrize("in_profile", [False, True], ids=["variable", "profile"])
+@pytest.mark.parametrize("setting", ["client_key_path", "client_cert_path", "server_ca_cert_path"])
+def test_unreadable_file_is_named_by_its_setting_only(default_file, monkeypatch, setting, in_profile):
+    variable = f"TEMPORAL_TLS_{setting.upper()}"
+    for value in ("/no/such//caller.key", "/", *PASTED_KEYS):
+        paths = dict.fromkeys(("client_key_path", "client_cert_path", "server_ca_cert_path"), __file__)
+        if in_profile:
+            paths[setting] = value
+        else:
+            monkeypatch.setenv(variable, value)
+        default_file.write_text("[profile.default.tls]\n" + "".join(f"{k} = '''{v}'''\n" for k, v in paths.items()))
+        with pytest.raises(InvalidConfiguration) as caught:
+            read_settings()
+        message, _, reason = str(caught.value).rpartition(": ")
+        assert message == (
+            "invalid Temporal configuration (TEMPORAL_* or its TOML file): "
+            f"cannot read the file that `{setting}` (or {variable}) names"
+        )
+        assert reason in ("No such file or directory", "Is a directory", "File name too long")
+
+
+@pytest.mark.parametrize("token", ["sekret", "sekret" * 100], ids=["short", "longer than a file name"])
+def test_profile_that_is_pasted_in_place_of_its_path_is_not_echoed(monkeypatch, token):
+    monkeypatch.setenv("TEMPORAL_CONFIG_FILE", f'[profile.default]\napi_key = "{token}"')
+    with pytest.raises(InvalidConfiguration, match="TEMPORAL_CONFIG_FILE") as caught:
+        is_temporal_configured()
+    assert "sekret" not in str(caught.value)
