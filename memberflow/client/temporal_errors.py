@@ -112,6 +112,12 @@ _CLOSED = _Row(
     "is unreachable: the connection was closed without a response",
     _CHECK_ADDRESS + "{and_certificate}",
 )
+_CLOSED_IN_HANDSHAKE = _Row(
+    _transport("tls handshake eof|ConnectionReset|BrokenPipe"),
+    Kind.OUTAGE,
+    "is unreachable: the connection was closed during the TLS handshake",
+    _CHECK_ADDRESS + "{and_certificate}",
+)
 _NOT_GRPC = _Row(
     _transport("FRAME_SIZE_ERROR|H2NotNegotiated"),
     Kind.MISCONFIGURED,
@@ -236,12 +242,7 @@ _TABLE = (
     ),
     _CLOSED,
     _Row(_transport("tcp connect error|dns error"), Kind.OUTAGE, "is unreachable: {cause}", _CHECK_ADDRESS),
-    _Row(
-        _transport("tls handshake eof|ConnectionReset|BrokenPipe"),
-        Kind.OUTAGE,
-        "is unreachable: the connection was closed during the TLS handshake",
-        _CHECK_ADDRESS + "{and_certificate}",
-    ),
+    _CLOSED_IN_HANDSHAKE,
     _Row("TimeoutError: ", Kind.OUTAGE, "is unreachable: {cause}", _CHECK_ADDRESS),
     # Temporal's frontend responds, but a component behind it is down (server 1.32).
     _Row(
@@ -319,9 +320,9 @@ def is_access_denied(error: BaseException) -> bool:
 
 
 def is_closed_connection(error: BaseException) -> bool:
-    """Return whether a new connection was established, and then closed without a reason."""
+    """Return whether a new connection was established, and then closed without a reason, even during the handshake."""
     row, _ = _look_up(error)
-    return row is _CLOSED
+    return row in (_CLOSED, _CLOSED_IN_HANDSHAKE)
 
 
 def may_require_tls(error: BaseException) -> bool:

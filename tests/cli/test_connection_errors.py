@@ -297,6 +297,22 @@ async def test_proxy_without_a_backend_is_an_outage(configure, client_tls, proxy
         assert_outage(await connection_error(), "the connection was closed")
 
 
+async def test_connection_that_closes_during_the_tls_handshake_is_retried(server, configure):
+    """A load balancer sends the first connections to a server that is shutting down."""
+    handlers = iter([close_connection] * 3)
+    with ReverseProxy(forward_to(server.address), server_tls(SERVER)) as other_server:
+
+        def balance(client):
+            handler = next(handlers, forward_to(other_server.address))
+            handler(client)
+
+        with ReverseProxy(balance) as load_balancer:
+            configure(load_balancer.address, server_ca_cert=CA_PEM)
+            await check_namespace(await connect(read_settings(), RUNTIME))
+            load_balancer.restart(close_connection)
+            assert_outage(await connection_error(), "the connection was closed during the TLS handshake")
+
+
 async def test_local_dev_server_keeps_its_hint_and_gets_no_tls_handshake(tmp_path, monkeypatch):
     async def close_tunnel(reader, writer):
         await reader.readuntil(b"\r\n\r\n")
