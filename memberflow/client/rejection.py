@@ -13,7 +13,7 @@ from memberflow.client.temporal_errors import Kind, TemporalFailure, diagnose
 from memberflow.settings import Settings
 
 # The failures that a restart with renewed files can end.
-_REJECTIONS = (Kind.ACCESS_DENIED, Kind.UNTRUSTED_SERVER)
+_REJECTIONS = (Kind.ACCESS_DENIED, Kind.PROXY_REJECTED, Kind.UNTRUSTED_SERVER)
 # In seconds.
 _CHECK_INTERVAL = 5.0
 # A rejection may pass, for example while Temporal cannot load the keys of the token's issuer.

@@ -28,6 +28,8 @@ class Kind(Enum):
     OUTAGE = auto()
     #: Temporal or a proxy rejects the token or the client certificate, or they lack a permission.
     ACCESS_DENIED = auto()
+    #: A proxy responds in a way that may mean rejected credentials, but also a wrong address or a maintenance page.
+    PROXY_REJECTED = auto()
     #: The client rejects Temporal's certificate, for a reason other than its validity period.
     UNTRUSTED_SERVER = auto()
     #: The client's TLS files are unusable, or its settings do not suit the server.
@@ -44,6 +46,7 @@ class Kind(Enum):
 _EXIT_CODES = {
     Kind.OUTAGE: UNAVAILABLE,
     Kind.ACCESS_DENIED: USAGE,
+    Kind.PROXY_REJECTED: UNAVAILABLE,
     Kind.UNTRUSTED_SERVER: UNAVAILABLE,
     Kind.MISCONFIGURED: UNAVAILABLE,
     Kind.INVALID_SETTINGS: USAGE,
@@ -217,6 +220,14 @@ _TABLE = (
         "check TEMPORAL_API_KEY or your Temporal profile: the credentials must not have expired, and need the `write` "
         "role in namespace {namespace!r}",
     ),
+    _Row(
+        # nginx rejects a client certificate with 400, 495 or 496, and a login proxy redirects an expired token.
+        r"ProxyPage: (?:3\d\d|400|407|495|496)",
+        Kind.PROXY_REJECTED,
+        "is unreachable: {cause}",
+        f"check the client certificate, the token and the address: {_CERTIFICATE}, `api_key` (or TEMPORAL_API_KEY) and "
+        "`address` (or TEMPORAL_ADDRESS). The credentials must not have expired",
+    ),
     # ---- The wrong protocol ----
     _Row(
         "TlsRequired: ",
@@ -235,7 +246,8 @@ _TABLE = (
     # ---- Outages ----
     _Row("ProxyPage: (?:5|429)", Kind.OUTAGE, "is unavailable: {cause}", _CONTACT_ADMINISTRATOR),
     _Row(
-        "ProxyPage: 404",  # a proxy may drop its route while Temporal restarts
+        # A proxy may drop its route while Temporal restarts. Caddy then responds with an empty 200.
+        "ProxyPage: (?:404|408|no gRPC status)",
         Kind.OUTAGE,
         "is unavailable: {cause}",
         f"{_CHECK_ADDRESS}. If the address is correct, {_CONTACT_ADMINISTRATOR}",
@@ -290,7 +302,10 @@ def diagnose(error: BaseException, settings: Settings) -> TemporalFailure:
     )
     if settings.is_local_temporal and _EXIT_CODES[row.kind] == UNAVAILABLE:
         hint = local_temporal_hint(settings)
-    return TemporalFailure(row.kind, f"Temporal at {settings.address} {message}", hint)
+    failure = TemporalFailure(row.kind, f"Temporal at {settings.address} {message}", hint)
+    if row.kind is Kind.PROXY_REJECTED and isinstance(error, RPCError):
+        failure.exit_code = FAILED  # as for any other request that is rejected on a working connection
+    return failure
 
 
 def describe_outage(error: RPCError) -> str:
@@ -384,6 +399,8 @@ def _normalize(error: BaseException) -> tuple[str, str]:
 def _normalize_response(status: str, message: str) -> tuple[str, str]:
     if page := _PROXY_PAGE.match(message):
         return f"ProxyPage: {page[1]}", f"a proxy responded with HTTP status {page[1]}"
+    if message.startswith("protocol error: missing grpc-status trailer"):
+        return "ProxyPage: no gRPC status", "a proxy responded without a gRPC status"
     return f"{status}: {message}", message
 
 

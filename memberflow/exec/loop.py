@@ -46,7 +46,13 @@ _MAX_INTERVAL = 10.0
 _STABLE_MESSAGES = (Code.QUEUED, Code.REPLACEMENT_PENDING)
 # Temporal errors that differ only in these, such as a port or a request ID, count as the same.
 _WORDS_WITH_DIGITS = re.compile(r"[\w-]*\d[\w-]*")
-_CONFIGURATION_PROBLEMS = (Kind.ACCESS_DENIED, Kind.UNTRUSTED_SERVER, Kind.MISCONFIGURED, Kind.INVALID_SETTINGS)
+_CONFIGURATION_PROBLEMS = (
+    Kind.ACCESS_DENIED,
+    Kind.PROXY_REJECTED,
+    Kind.UNTRUSTED_SERVER,
+    Kind.MISCONFIGURED,
+    Kind.INVALID_SETTINGS,
+)
 _NOT_CHECKED = Reason("the cluster has not been checked yet", code=Code.CHECKING_STATUS)
 
 

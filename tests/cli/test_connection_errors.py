@@ -331,37 +331,52 @@ async def test_local_dev_server_keeps_its_hint_and_gets_no_tls_handshake(tmp_pat
 # ---- Responses ----
 
 
+async def errors_before_and_after_connecting(server, configure, handler) -> tuple[CommandError, CommandError]:
+    with ReverseProxy(forward_to(server.address)) as proxy:
+        configure(proxy.address)
+        client = await connect(read_settings(), RUNTIME)
+        proxy.restart(handler)
+        return await connection_error(), await request_error(client)
+
+
 @pytest.mark.parametrize("body", [PAGE, b""], ids=["body", "no body"])
 @pytest.mark.parametrize(
     ("status", "code", "hint"),
     [
         *((status, UNAVAILABLE, "administrator") for status in (500, 502, 503, 504)),
-        (404, UNAVAILABLE, "TEMPORAL_ADDRESS"),
+        *((status, UNAVAILABLE, "TEMPORAL_ADDRESS") for status in (404, 408)),
         *((status, USAGE, "TEMPORAL_API_KEY") for status in (401, 403)),
     ],
 )
 async def test_proxy_page_is_diagnosed_before_and_after_connecting(server, configure, status, code, hint, body):
     message = f"a proxy responded with HTTP status {status}"
-    with ReverseProxy(forward_to(server.address)) as proxy:
-        configure(proxy.address)
-        client = await connect(read_settings(), RUNTIME)
-        proxy.restart(error_page(status, body))
-        first = await connection_error()
-        later = await request_error(client)
+    first, later = await errors_before_and_after_connecting(server, configure, error_page(status, body))
     assert_diagnosis(first, code, message, hint, offers_dev_server=code == UNAVAILABLE)
     assert_diagnosis(later, code, message, hint)
 
 
+async def test_empty_page_with_status_200_is_an_outage(server, configure):
+    """Caddy responds like this while its route is missing."""
+    first, later = await errors_before_and_after_connecting(server, configure, error_page(200))
+    message = "is unavailable: a proxy responded without a gRPC status"
+    assert_diagnosis(first, UNAVAILABLE, message, "TEMPORAL_ADDRESS", offers_dev_server=True)
+    assert_diagnosis(later, UNAVAILABLE, message, "TEMPORAL_ADDRESS")
+
+
+@pytest.mark.parametrize("body", [PAGE, b""], ids=["body", "no body"])
+@pytest.mark.parametrize("status", [301, 302, 307, 400, 407, 495, 496])
+async def test_page_that_may_reject_the_credentials_names_them(server, configure, status, body):
+    """It may also be a maintenance page, so the exit code is not that of denied access."""
+    first, later = await errors_before_and_after_connecting(server, configure, error_page(status, body))
+    for setting in ("client_cert_path", "TEMPORAL_API_KEY", "TEMPORAL_ADDRESS"):
+        assert_diagnosis(first, UNAVAILABLE, f"a proxy responded with HTTP status {status}", setting)
+        assert_diagnosis(later, FAILED, f"a proxy responded with HTTP status {status}", setting)
+
+
 async def test_other_proxy_page_is_not_an_outage(server, configure):
-    """nginx responds with 400 to a missing client certificate."""
-    with ReverseProxy(forward_to(server.address)) as proxy:
-        configure(proxy.address)
-        client = await connect(read_settings(), RUNTIME)
-        proxy.restart(error_page(400, PAGE))
-        first = await connection_error()
-        later = await request_error(client)
-    assert_diagnosis(first, UNAVAILABLE, "a proxy responded with HTTP status 400", "TEMPORAL_ADDRESS")
-    assert_diagnosis(later, FAILED, "a proxy responded with HTTP status 400", "")
+    first, later = await errors_before_and_after_connecting(server, configure, error_page(405, PAGE))
+    assert_diagnosis(first, UNAVAILABLE, "a proxy responded with HTTP status 405", "TEMPORAL_ADDRESS")
+    assert_diagnosis(later, FAILED, "a proxy responded with HTTP status 405", "")
 
 
 async def test_readiness_names_the_status_of_a_proxy_page(server):
@@ -398,6 +413,9 @@ def test_gate_waits_while_a_proxy_serves_its_page(harness):
         eventually(lambda: "Waiting: " in gate.stderr_so_far(), "the first wait")
         proxy.restart(error_page(404, PAGE))
         eventually(lambda: "HTTP status 404" in gate.stderr_so_far() or not gate.is_running(), "the proxy's page")
+        assert gate.is_running(), gate.wait()
+        proxy.restart(error_page(200))
+        eventually(lambda: "gRPC status" in gate.stderr_so_far() or not gate.is_running(), "the empty page")
         assert gate.is_running(), gate.wait()
         proxy.restart(error_page(403, PAGE))
         result = gate.wait()
@@ -449,6 +467,7 @@ def test_exec_keeps_waiting_and_asks_for_a_restart_only_if_its_profile_is_the_ca
         (error_page(503, PAGE), SERVER, "HTTP status 503", False),
         (error_page(404, PAGE), SERVER, "HTTP status 404", False),
         (error_page(401, PAGE), SERVER, "HTTP status 401", True),
+        (error_page(302, PAGE), SERVER, "HTTP status 302", True),
         (close_connection, CA.issue_cert(HOST, **EXPIRED), "has expired", False),
         (close_connection, RENEWED_CA.issue_cert(HOST), "unknown CA", True),
     )

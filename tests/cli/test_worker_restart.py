@@ -36,6 +36,9 @@ def proxy_settings(phase: str, temporal_address: str):
     return {
         "ok": (forward, server_tls(SERVER, CA)),
         "token": (error_page(401), server_tls(SERVER, CA)),
+        "redirect": (error_page(302), server_tls(SERVER, CA)),
+        "nginx": (error_page(400, b"<html>The SSL certificate error</html>"), server_tls(SERVER, CA)),
+        "unrouted": (error_page(200), server_tls(SERVER, CA)),
         "client": (forward, server_tls(SERVER, trustme.CA())),
         "ca": (forward, server_tls(trustme.CA().issue_cert(HOST), CA)),
         "name": (forward, server_tls(CA.issue_cert("temporal.example"), CA)),
@@ -51,6 +54,8 @@ def proxy_settings(phase: str, temporal_address: str):
     [
         ("token token token", "HTTP status 401"),
         ("client client client", "client certificate"),
+        ("redirect redirect redirect", "HTTP status 302"),
+        ("nginx unrouted nginx nginx", "HTTP status 400"),
         ("ca ca ca", "unknown CA"),
         ("name name name", "another name"),
         ("token down client page expired ca", "unknown CA"),
@@ -109,14 +114,30 @@ def test_worker_exits_a_minute_after_temporals_ca_is_renewed_and_its_successor_s
             successor.kill()
 
 
-async def test_worker_that_the_sdk_stops_reports_the_proxys_page(monkeypatch):
+def test_worker_exits_with_3_after_a_minute_of_redirects(harness, tmp_path):
+    """A command exits with code 1 after such a response, but a supervisor has to restart the worker."""
+    with ReverseProxy(forward_to(harness.server.address)) as proxy:
+        worker = WorkerProcess(tmp_path, proxy.address, harness.clusters_file, {"MEMBERFLOW_TASK_QUEUE": "redirected"})
+        try:
+            worker.start()
+            eventually(lambda: "worker started" in worker.log_text(), "the worker to start")
+            proxy.restart(error_page(302))
+            assert worker.process.wait(120) == 3, worker.log_text()
+            assert "a proxy responded with HTTP status 302" in worker.process.last_lines(2)
+        finally:
+            worker.kill()
+
+
+@pytest.mark.parametrize("status", [404, 400])
+async def test_worker_that_the_sdk_stops_reports_the_proxys_page(monkeypatch, status):
     """The SDK takes a minute to give up, so the error of a connection stands in for that of a poll."""
     monkeypatch.setattr(_Shutdown, "fail", fail := Mock())
-    with ReverseProxy(error_page(404)) as proxy, pytest.raises(RuntimeError) as caught:
+    with ReverseProxy(error_page(status)) as proxy, pytest.raises(RuntimeError) as caught:
         await Client.connect(proxy.address, runtime=quiet_runtime())
     error = RuntimeError("Workflow worker failed")
     error.__cause__ = caught.value
     await _Shutdown(Settings("", Path(), {"target_host": proxy.address})).on_fatal_error(error)
     [failure] = fail.call_args.args
     assert failure.exit_code == 3
-    assert failure.message.endswith("a proxy responded with HTTP status 404")
+    assert failure.message.endswith(f"a proxy responded with HTTP status {status}")
+    assert "TEMPORAL_ADDRESS" in failure.hint
