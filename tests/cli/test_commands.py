@@ -177,6 +177,7 @@ def test_worker_exits_on_invalid_clusters_file(harness, tmp_path):
     missing = harness.run("worker", env={**harness.env, "MEMBERFLOW_CLUSTERS": str(tmp_path / "none.toml")})
     assert missing.code == 2
     assert "none.toml: No such file" in missing.stderr
+    assert "`memberflow setup CLUSTER`" in missing.stderr
 
 
 def test_worker_checks_credentials_only_for_clusters_it_serves(harness, tmp_path):
