@@ -81,7 +81,8 @@ def test_sick_machine_does_not_block_its_own_replacement(group, writer, fault):
     A hung disk blocks either the database or only the WAL, whichever etcd syncs first. With the WAL, the successor's
     join holds the lock until `stall_timeout`, whose default is as long as this test waits.
     """
-    group.write_clusters_file(stall_timeout="1m")
+    if fault == "hung_disk":
+        group.write_clusters_file(stall_timeout="1m")
     sick = next(name for name in group.machines if name != leader(group))
     with getattr(group, fault)(sick):
         group.launch()
