@@ -224,7 +224,7 @@ _TABLE = (
         # nginx rejects a client certificate with 400, 495 or 496, and a login proxy redirects an expired token.
         r"ProxyPage: (?:3\d\d|400|407|495|496)",
         Kind.PROXY_REJECTED,
-        "is unreachable: {cause}",
+        "was not reached: {cause}",
         f"check the client certificate, the token and the address: {_CERTIFICATE}, `api_key` (or TEMPORAL_API_KEY) and "
         "`address` (or TEMPORAL_ADDRESS). The credentials must not have expired",
     ),
