@@ -424,7 +424,7 @@ def test_settings_without_an_address_do_not_start_dev_server(harness, machine, m
     assert bypassed.code == 0, bypassed
 
 
-@pytest.mark.parametrize("env", [{}, {"TEMPORAL_PROFILE": "missing"}], ids=["no address", "no such profile"])
+@pytest.mark.parametrize("env", [{}, {"TEMPORAL_CONFIG_FILE": "/no/such/file"}], ids=["no address", "no such file"])
 def test_up_only_warns_of_settings_without_an_address(machine, mistyped_profile, env):
     """Other commands are refused even though the dev server is running."""
     machine.write_clusters_file()

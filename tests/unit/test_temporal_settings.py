@@ -49,13 +49,31 @@ def test_empty_file_counts_only_if_a_variable_names_it(default_file, monkeypatch
     assert str(default_file) in describe_missing_address()
 
 
-@pytest.mark.parametrize("name", ["PROFILE", "NAMESPACE", "API_KEY", "TLS", "TLS_CLIENT_KEY_DATA"])
+@pytest.mark.parametrize("name", ["NAMESPACE", "API_KEY", "TLS", "TLS_CLIENT_KEY_DATA"])
 def test_variable_counts_unless_it_is_empty(monkeypatch, name):
     monkeypatch.setenv("TEMPORAL_ADDRESS", "")
     monkeypatch.setenv(f"TEMPORAL_{name}", "")
     assert describe_missing_address() == ""
     monkeypatch.setenv(f"TEMPORAL_{name}", "sekret")
     assert describe_missing_address().endswith(f": TEMPORAL_{name}")
+
+
+@pytest.mark.parametrize("text", ["", '[profile.production]\naddress = "temporal:7233"'], ids=["none", "another"])
+def test_missing_profile_is_explained_like_a_missing_address(default_file, monkeypatch, text):
+    default_file.write_text(text)
+    monkeypatch.setenv("TEMPORAL_PROFILE", "prod")
+    assert not is_temporal_configured()
+    assert describe_missing_address().endswith("TEMPORAL_PROFILE; profile 'prod' not found")
+    assert ("(profiles: production)" in describe_missing_address()) is bool(text)
+
+
+@pytest.mark.parametrize(("name", "value"), [("ADDRESS", "temporal:7233"), ("CONFIG_FILE", "/dev/null")])
+def test_missing_profile_is_never_ignored(monkeypatch, name, value):
+    """Whoever selects a profile after an emergency may have forgotten that this shell still uses the dev server."""
+    monkeypatch.setenv("TEMPORAL_PROFILE", "prod")
+    monkeypatch.setenv(f"TEMPORAL_{name}", value)
+    with pytest.raises(InvalidConfiguration, match="'prod' not found"):
+        read_settings()
 
 
 def test_dev_null_bypasses_all_settings(default_file, monkeypatch):
@@ -117,3 +135,9 @@ def test_profile_that_is_pasted_in_place_of_its_path_is_not_echoed(monkeypatch, 
     with pytest.raises(InvalidConfiguration, match="TEMPORAL_CONFIG_FILE") as caught:
         is_temporal_configured()
     assert "sekret" not in str(caught.value)
+
+
+def test_mistyped_profile_file_is_named(monkeypatch):
+    monkeypatch.setenv("TEMPORAL_CONFIG_FILE", "/no/such/temporal.toml")
+    with pytest.raises(InvalidConfiguration, match=r"TEMPORAL_CONFIG_FILE is set to /no/such/temporal\.toml, but"):
+        read_settings()
