@@ -123,7 +123,11 @@ def test_documented_systemd_service_works_and_uninstalls_without_leaving_a_secre
 
 @pytest.mark.timeout(3 * TIMEOUT)
 def test_documented_renewal_of_temporals_certificates_shows_a_mistake(bare_debian, server, dist, tmp_path):
-    """Only root can read the originals. On a busy machine, the worker takes longer than the documented five seconds."""
+    """
+    Only root can read the originals.
+
+    On a busy machine, the worker takes longer than the documented five seconds to fail, so that check is repeated.
+    """
     installed = bare_debian.install("systemd-sysv", "dbus", "python3", "curl")
     assert installed.code == 0, installed
     home = bare_debian.directory / "root"
@@ -136,6 +140,7 @@ def test_documented_renewal_of_temporals_certificates_shows_a_mistake(bare_debia
         ca.cert_pem.write_to_path(tmp_path / name / "servers-ca.crt")
         certificate.cert_chain_pems[0].write_to_path(tmp_path / name / "caller.crt")
         key.private_key_pem.write_to_path(tmp_path / name / "caller.key")
+    check_state = INSTALL_CERTIFICATES.splitlines()[-1]
     script = f"""
         umask 077
         chmod 600 {tmp_path}/*/*
@@ -152,7 +157,7 @@ def test_documented_renewal_of_temporals_certificates_shows_a_mistake(bare_debia
         wait_for_log "worker started"
         (cd {tmp_path}/wrong; {INSTALL_CERTIFICATES}) || true
         wait_for_log "the client key does not match"
-        timeout 90 sh -c 'while systemctl is-active memberflow; do sleep 0.2; done'
+        timeout 90 sh -c 'while {check_state}; do :; done'
         (cd {tmp_path}/renewed; {INSTALL_CERTIFICATES})
         wait_for_log "worker started"
         {UNINSTALL_WORKER}
@@ -162,7 +167,9 @@ def test_documented_renewal_of_temporals_certificates_shows_a_mistake(bare_debia
         (home / "temporal.toml").write_text(PROFILE.replace("10.0.0.30:7233", proxy.address))
         result = bare_debian.boot(script, tmp_path.parent, {}, timeout=TIMEOUT)
     assert result.code == 0, result
-    assert "activating" in result.stdout.splitlines(), result
+    states = [line for line in result.stdout.splitlines() if line in ("active", "activating")]
+    assert states[0] == "active", result
+    assert states[-2:] == ["activating", "active"], result
     assert list((bare_debian.directory / "etc/memberflow").iterdir()) == []
 
 
