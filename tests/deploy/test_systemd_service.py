@@ -25,6 +25,26 @@ GUIDE = (ROOT / "docs" / "deploy.md").read_text()
 SECTION = GUIDE.partition("\n## systemd\n")[2].partition("\n## ")[0]
 INSTALL, INSTALL_CERTIFICATES, CHECK = re.findall(r"^```sh\n(.*?)^```", SECTION, re.MULTILINE | re.DOTALL)
 UNINSTALL_EXEC, UNINSTALL_WORKER, *UNINSTALL_CLI = code_blocks("### Uninstall")
+# A shell function that waits for a text in the log of the worker's current process.
+WAIT_FOR_LOG = """
+    wait_for_log() {
+        invocation=$(systemctl show memberflow --property=InvocationID --value)
+        timeout 90 sh -c "until journalctl _SYSTEMD_INVOCATION_ID=$invocation | grep '$1'; do sleep 0.2; done"
+    }
+    """
+
+
+@pytest.fixture(scope="module")
+def debian_with_systemd(bare_debian):
+    installed = bare_debian.install("systemd-sysv", "dbus", "python3", "curl")
+    assert installed.code == 0, installed
+    return bare_debian
+
+
+@pytest.fixture
+def debian(debian_with_systemd):
+    """Return a copy for one test, so that a failure leaves no user or unit behind for the next."""
+    return debian_with_systemd.copy(debian_with_systemd.directory.with_name(uuid4().hex))
 
 
 @pytest.fixture
@@ -57,27 +77,24 @@ def files_containing(debian, *secrets):
 
 @pytest.mark.timeout(3 * TIMEOUT)
 def test_documented_systemd_service_works_and_uninstalls_without_leaving_a_secret(
-    bare_debian, clusters, server, dist, tmp_path
+    debian, clusters, server, dist, tmp_path
 ):
     """The worker reads copies of root's credential files, serves /readyz, and stops within its timeout."""
-    installed = bare_debian.install("systemd-sysv", "dbus", "python3", "curl")
-    assert installed.code == 0, installed
     [renew_certificates] = re.findall(r"`(cd /etc/memberflow/files [^`]+)`", SECTION)
     [set_up] = re.findall(r"`([^`]+ setup prod)`", SECTION)
     [add_cluster] = re.findall(r"`([^`]+ setup second)`", SECTION)
     [copy_loop] = re.findall(r"^for .*?^done$", INSTALL, re.MULTILINE | re.DOTALL)
     second_env = " ".join(f"{name}={shlex.quote(value)}" for name, value in etcdctl_env(clusters[1]).items())
-    metrics, queue, home = f"127.0.0.1:{free_port()}", uuid4().hex, bare_debian.directory / "root"
+    metrics, queue, home = f"127.0.0.1:{free_port()}", uuid4().hex, debian.directory / "root"
     shutil.rmtree(home)
     copy_repository(home)
     api_key = uuid4().hex  # in a comment, because a real one would turn on TLS
     (home / "temporal.toml").write_text(f'[profile.default]\naddress = "{server.address}"\n# api_key = "{api_key}"\n')
     secrets = [api_key, *(c.access.key.read_text().splitlines()[2] for c in clusters)]
     secrets += (c.access.password_file.read_text().strip() for c in clusters)
-    unrelated_files = files_containing(bare_debian, *secrets) - {"./root/temporal.toml"}  # the tests' own sources
-    shutil.copy(temporal_cli(), bare_debian.directory / "usr/local/bin/temporal")  # as on a machine without internet
+    unrelated_files = files_containing(debian, *secrets) - {"./root/temporal.toml"}  # the tests' own sources
+    shutil.copy(temporal_cli(), debian.directory / "usr/local/bin/temporal")  # as on a machine without internet
     script = f"""
-        trap 'rm /usr/local/bin/temporal' EXIT
         umask 027
         sed -i 's/^USERGROUPS_ENAB.*/USERGROUPS_ENAB no/' /etc/login.defs
         (cd {dist} && {documented_command("install -D")})
@@ -85,6 +102,8 @@ def test_documented_systemd_service_works_and_uninstalls_without_leaving_a_secre
         memberflow down
         echo MEMBERFLOW_METRICS={metrics} MEMBERFLOW_TASK_QUEUE={queue} | tr ' ' '\\n' >/etc/memberflow/worker.env
         {INSTALL}
+        {WAIT_FOR_LOG}
+        wait_for_log "worker started"
         export MEMBERFLOW_TASK_QUEUE={queue}
         ({CHECK})  # what follows is the next login
         {second_env} {add_cluster}
@@ -98,12 +117,12 @@ def test_documented_systemd_service_works_and_uninstalls_without_leaving_a_secre
         systemctl stop memberflow
         systemctl show memberflow --property=User,Result,ExecMainStatus
         """
-    result = bare_debian.boot(script, tmp_path.parent, etcdctl_env(clusters[0]), timeout=TIMEOUT)
+    result = debian.boot(script, tmp_path.parent, etcdctl_env(clusters[0]), timeout=TIMEOUT)
     assert result.code == 0, result
     assert "Reachable clusters: prod." in result.stdout
     assert "Reachable clusters: prod, second." in result.stdout
     assert {"User=memberflow", "Result=success", "ExecMainStatus=0"} <= set(result.stdout.splitlines())
-    assert files_containing(bare_debian, *secrets) > unrelated_files
+    assert files_containing(debian, *secrets) > unrelated_files
 
     script = f"""
         systemctl start memberflow
@@ -111,26 +130,24 @@ def test_documented_systemd_service_works_and_uninstalls_without_leaving_a_secre
         {"".join(UNINSTALL_CLI)}
         systemctl show memberflow --property=LoadState,ActiveState
         """
-    result = bare_debian.boot(script, tmp_path.parent, {}, timeout=TIMEOUT)
+    result = debian.boot(script, tmp_path.parent, {}, timeout=TIMEOUT)
     assert result.code == 0, result
     assert {"LoadState=not-found", "ActiveState=inactive"} <= set(result.stdout.splitlines())
-    assert files_containing(bare_debian, *secrets) == unrelated_files
-    assert "memberflow" not in (bare_debian.directory / "etc/passwd").read_text()
-    assert "memberflow" not in (bare_debian.directory / "etc/group").read_text()
-    assert list((bare_debian.directory / "etc/memberflow").iterdir()) == []
+    assert files_containing(debian, *secrets) == unrelated_files
+    assert "memberflow" not in (debian.directory / "etc/passwd").read_text()
+    assert "memberflow" not in (debian.directory / "etc/group").read_text()
+    assert list((debian.directory / "etc/memberflow").iterdir()) == []
     assert list((home / ".config/temporalio").iterdir()) == []
 
 
 @pytest.mark.timeout(3 * TIMEOUT)
-def test_documented_renewal_of_temporals_certificates_shows_a_mistake(bare_debian, server, dist, tmp_path):
+def test_documented_renewal_of_temporals_certificates_shows_a_mistake(debian, server, dist, tmp_path):
     """
     Only root can read the originals.
 
     On a busy machine, the worker takes longer than the documented five seconds to fail, so that check is repeated.
     """
-    installed = bare_debian.install("systemd-sysv", "dbus", "python3", "curl")
-    assert installed.code == 0, installed
-    home = bare_debian.directory / "root"
+    home = debian.directory / "root"
     shutil.rmtree(home)
     copy_repository(home)
     ca = trustme.CA()
@@ -149,10 +166,7 @@ def test_documented_renewal_of_temporals_certificates_shows_a_mistake(bare_debia
         echo MEMBERFLOW_TASK_QUEUE={uuid4().hex} >/etc/memberflow/worker.env
         ({INSTALL})
         mkdir -p ~/.config/temporalio
-        wait_for_log() {{
-            invocation=$(systemctl show memberflow --property=InvocationID --value)
-            timeout 90 sh -c "until journalctl _SYSTEMD_INVOCATION_ID=$invocation | grep '$1'; do sleep 0.2; done"
-        }}
+        {WAIT_FOR_LOG}
         (cd {tmp_path}/first; {INSTALL_CERTIFICATES})
         wait_for_log "worker started"
         (cd {tmp_path}/wrong; {INSTALL_CERTIFICATES}) || true
@@ -165,18 +179,16 @@ def test_documented_renewal_of_temporals_certificates_shows_a_mistake(bare_debia
         """
     with ReverseProxy(forward_to(server.address), server_tls(ca.issue_cert("127.0.0.1"), ca)) as proxy:
         (home / "temporal.toml").write_text(PROFILE.replace("10.0.0.30:7233", proxy.address))
-        result = bare_debian.boot(script, tmp_path.parent, {}, timeout=TIMEOUT)
+        result = debian.boot(script, tmp_path.parent, {}, timeout=TIMEOUT)
     assert result.code == 0, result
     states = [line for line in result.stdout.splitlines() if line in ("active", "activating")]
     assert states[0] == "active", result
     assert states[-2:] == ["activating", "active"], result
-    assert list((bare_debian.directory / "etc/memberflow").iterdir()) == []
+    assert list((debian.directory / "etc/memberflow").iterdir()) == []
 
 
 @pytest.mark.timeout(3 * TIMEOUT)
-def test_etcd_starts_at_the_next_boot_after_exec_is_uninstalled(bare_debian, etcd_binary, dist, tmp_path):
-    installed = bare_debian.install("systemd-sysv", "dbus", "python3", "curl")
-    assert installed.code == 0, installed
+def test_etcd_starts_at_the_next_boot_after_exec_is_uninstalled(debian, etcd_binary, dist, tmp_path):
     _, _, unit, start = code_blocks("## Set up a machine", (ROOT / "docs" / "exec.md").read_text())
     peer, client, metrics = (f"http://127.0.0.1:{free_port()}" for _ in range(3))
     settings = {
@@ -187,7 +199,7 @@ def test_etcd_starts_at_the_next_boot_after_exec_is_uninstalled(bare_debian, etc
         **dict.fromkeys(("listen-peer-urls", "initial-advertise-peer-urls"), peer),
         **dict.fromkeys(("listen-client-urls", "advertise-client-urls"), client),
     }
-    root, api_key = bare_debian.directory, uuid4().hex
+    root, api_key = debian.directory, uuid4().hex
     (root / "etc/etcd").mkdir()
     (root / "etc/etcd/etcd.yaml").write_text("".join(f"{key}: {value}\n" for key, value in settings.items()))
     (root / "etc/systemd/system/etcd.service").write_text(
@@ -206,13 +218,9 @@ def test_etcd_starts_at_the_next_boot_after_exec_is_uninstalled(bare_debian, etc
         {"".join(UNINSTALL_CLI)}
         systemctl is-active etcd
         """
-    after_reboot = """
-        trap 'systemctl disable --now etcd; userdel etcd; rm -r /etc/etcd /var/lib/etcd /usr/local/bin/etcd' EXIT
-        timeout 60 systemctl start etcd
-        """
-    result = bare_debian.boot(script, tmp_path.parent, {}, timeout=TIMEOUT)
+    result = debian.boot(script, tmp_path.parent, {}, timeout=TIMEOUT)
     assert result.code == 0, result
-    assert files_containing(bare_debian, api_key) == set()
+    assert files_containing(debian, api_key) == set()
     assert not (tmp_path / "temporal.toml").exists()
-    result = bare_debian.boot(after_reboot, tmp_path.parent, {}, timeout=TIMEOUT)
+    result = debian.boot("timeout 60 systemctl start etcd", tmp_path.parent, {}, timeout=TIMEOUT)
     assert result.code == 0, result
