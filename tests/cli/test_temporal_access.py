@@ -99,7 +99,7 @@ def test_denied_worker_exits_even_if_its_shutdown_hangs(harness, tmp_path):
         finally:
             worker.kill()
     assert time.monotonic() - denied_at > 60
-    assert "denied access: rejected by the test proxy" in worker.process.last_lines(2)
+    assert "denied access: rejected by the test proxy" in worker.fatal_error()
 
 
 def test_denial_says_that_the_change_continues_only_if_it_was_seen_open(harness):

@@ -106,7 +106,7 @@ def test_worker_exits_a_minute_after_temporals_ca_is_renewed_and_its_successor_s
             proxy.restart(forward, server_tls(new_ca.issue_cert(HOST)))
             assert worker.process.wait(120) == 3, worker.log_text()
             assert time.monotonic() - renewed_at > 60
-            assert "server certificate from an unknown CA" in worker.process.last_lines(2)
+            assert "server certificate from an unknown CA" in worker.fatal_error()
             successor.start()
             eventually(lambda: "worker started" in successor.log_text(), "the successor to start")
         finally:
@@ -123,7 +123,7 @@ def test_worker_exits_with_3_after_a_minute_of_redirects(harness, tmp_path):
             eventually(lambda: "worker started" in worker.log_text(), "the worker to start")
             proxy.restart(error_page(302))
             assert worker.process.wait(120) == 3, worker.log_text()
-            assert "a proxy responded with HTTP status 302" in worker.process.last_lines(2)
+            assert "a proxy responded with HTTP status 302" in worker.fatal_error()
         finally:
             worker.kill()
 

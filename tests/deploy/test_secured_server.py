@@ -209,7 +209,7 @@ def test_worker_exits_once_its_certificate_is_rejected_and_its_successor_continu
     secured.issue(folder_of(profile))
 
     assert worker.process.wait(150) == 3, worker.log_text()
-    assert "CertificateExpired" in worker.process.last_lines(2)
+    assert "CertificateExpired" in worker.fatal_error()
     team.start_worker(profile)
     new.start(read_env_file(file))
     result = team.run(operator, "watch", cluster.name, new.name, "--json")
@@ -237,7 +237,7 @@ def test_worker_exits_after_a_minute_with_an_expired_token(secured, team):
     eventually(lambda: "denied access" in team.readiness(), "the worker not to be ready", 30)
     assert worker.process.wait(110) == 3, worker.log_text()
     assert 55 < time.monotonic() - expires_at < 100
-    assert "denied access: Request unauthorized" in worker.process.last_lines(2)
+    assert "denied access: Request unauthorized" in worker.fatal_error()
 
 
 # ---- Rejected callers ----

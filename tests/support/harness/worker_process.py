@@ -47,6 +47,12 @@ class WorkerProcess:
     def log_text(self) -> str:
         return self._log.read_text(errors="replace")
 
+    def fatal_error(self) -> str:
+        """Return the error with which the worker has exited. The SDK's threads may log more lines after it."""
+        errors = [line for line in self.log_text().splitlines() if line.startswith("Error: ")]
+        assert len(errors) == 1, self.log_text()
+        return errors[0]
+
     def stop(self) -> None:
         if self.process:
             self.process.terminate(timeout=30)
