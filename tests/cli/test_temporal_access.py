@@ -53,7 +53,7 @@ HANDSHAKE_CUT_SHORT = (
 
 @pytest.mark.parametrize(
     ("errors", "code"),
-    [([BROKEN_PIPE, CLOSED, ALERT], USAGE), ([CLOSED] * 10, UNAVAILABLE), ([HANDSHAKE_CUT_SHORT], UNAVAILABLE)],
+    [([BROKEN_PIPE, CLOSED, ALERT], USAGE), ([CLOSED] * 10, UNAVAILABLE), ([HANDSHAKE_CUT_SHORT] * 10, UNAVAILABLE)],
 )
 async def test_connection_that_closes_before_the_alert_is_opened_again(tmp_path, monkeypatch, errors, code):
     sdk_connect = AsyncMock(side_effect=map(RuntimeError, errors))
