@@ -13,7 +13,7 @@ from temporalio.client import Client
 from temporalio.service import TLSConfig
 
 from memberflow.client import rejection
-from memberflow.client.connect import connect
+from memberflow.client.connect import connect, workflow_pollers
 from memberflow.settings import Settings, quiet_runtime
 from support.harness.core import eventually
 from support.harness.reverse_proxy import ReverseProxy, close_connection, error_page, forward_to, server_tls
@@ -90,7 +90,7 @@ async def test_rejections_add_up_until_a_request_succeeds(server, monkeypatch, p
     assert remaining == []
 
 
-def test_worker_exits_a_minute_after_temporals_ca_is_renewed_and_its_successor_starts(harness, tmp_path):
+async def test_worker_exits_a_minute_after_temporals_ca_is_renewed_and_its_successor_starts(harness, tmp_path):
     ca_file = tmp_path / "ca.crt"
     CA.cert_pem.write_to_path(ca_file)
     env = {"MEMBERFLOW_TASK_QUEUE": "renewed-ca", "TEMPORAL_TLS_SERVER_CA_CERT_PATH": str(ca_file)}
@@ -99,7 +99,7 @@ def test_worker_exits_a_minute_after_temporals_ca_is_renewed_and_its_successor_s
         worker, successor = (WorkerProcess(tmp_path, proxy.address, harness.clusters_file, env) for _ in range(2))
         try:
             worker.start()
-            eventually(lambda: "worker started" in worker.log_text(), "the worker to start")
+            assert await workflow_pollers(harness.server.client, "renewed-ca", 60), worker.log_text()
             new_ca = trustme.CA()
             new_ca.cert_pem.write_to_path(ca_file)
             renewed_at = time.monotonic()
@@ -114,13 +114,13 @@ def test_worker_exits_a_minute_after_temporals_ca_is_renewed_and_its_successor_s
             successor.kill()
 
 
-def test_worker_exits_with_3_after_a_minute_of_redirects(harness, tmp_path):
+async def test_worker_exits_with_3_after_a_minute_of_redirects(harness, tmp_path):
     """A command exits with code 1 after such a response, but a supervisor has to restart the worker."""
     with ReverseProxy(forward_to(harness.server.address)) as proxy:
         worker = WorkerProcess(tmp_path, proxy.address, harness.clusters_file, {"MEMBERFLOW_TASK_QUEUE": "redirected"})
         try:
             worker.start()
-            eventually(lambda: "worker started" in worker.log_text(), "the worker to start")
+            assert await workflow_pollers(harness.server.client, "redirected", 60), worker.log_text()
             proxy.restart(error_page(302))
             assert worker.process.wait(120) == 3, worker.log_text()
             assert "a proxy responded with HTTP status 302" in worker.fatal_error()
