@@ -27,7 +27,7 @@ STDERR_LINE = re.compile(
 # Durations, deadlines, the link to a change, and the IDs, roles, sizes and padding in a table.
 VARIABLE = re.compile(
     r"(?<=etcd-\d)  +[0-9a-f]+ +(?:leader|voter) +|(?<=healthy)  +[\d.]+ \w+|(?<=ID)  +ROLE +|"
-    r"\(\d+\.\ds\)|\d\d:\d\d:\d\d \S+|http://\w+\.localhost:\d+/namespaces/default/workflows/\S+"
+    r"\(\d+(?:\.\d)?s\)|\d\d:\d\d:\d\d \S+|http://\w+\.localhost:\d+/namespaces/default/workflows/\S+"
 )
 
 
