@@ -64,7 +64,7 @@ class PrivateEngine:
     def _command(self, binary: str) -> list[str]:
         folder = self.directory
         (folder / "daemon.json").write_text("{}")
-        return [
+        command = [
             *(binary, f"--config-file={folder}/daemon.json", f"--pidfile={folder}/pid", f"--host={self.address}"),
             *(f"--data-root={folder}/data", f"--exec-root={folder}/exec"),
             f"--containerd-namespace=memberflow-{os.getpid()}",
@@ -72,6 +72,12 @@ class PrivateEngine:
             f"--bridge={'docker0' if Path('/sys/class/net/docker0').exists() else 'none'}",
             *("--iptables=false", "--ip6tables=false", "--ip-forward=false"),
         ]
+        # Without systemd, Linux may schedule each session as a group (see sched(7)), and every etcd on the host has a
+        # session of its own. In Docker's default cgroup, all containers together would get as much CPU time as one of
+        # those. Docker's systemd driver accepts only a slice as the parent.
+        if not Path("/run/systemd/system").exists():
+            command.append("--cgroup-parent=/")
+        return command
 
     def _wait(self) -> None:
         deadline = time.monotonic() + 60
