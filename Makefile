@@ -58,7 +58,7 @@ test-workflows: test-programs
 test-replay: $(UV)
 	$(RUN) pytest tests/temporal/test_workflows.py tests/temporal/test_payload_compatibility.py -k replays
 
-# Test the examples, packages, documentation and image. This takes 20 to 40 minutes, and longer on the first run,
+# Test the examples, packages, documentation and image. This takes 20 to 65 minutes, and longer on the first run,
 # which builds kubeadm and the production Temporal server. Releases depend on all of these tests, so a missing tool
 # fails the test instead of skipping it, as in CI.
 test-deploy: $(UV)
