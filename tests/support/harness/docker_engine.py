@@ -72,9 +72,9 @@ class PrivateEngine:
             f"--bridge={'docker0' if Path('/sys/class/net/docker0').exists() else 'none'}",
             *("--iptables=false", "--ip6tables=false", "--ip-forward=false"),
         ]
-        # Without systemd, Linux may schedule each session as a group (see sched(7)), and every etcd on the host has a
-        # session of its own. In Docker's default cgroup, all containers together would get as much CPU time as one of
-        # those. Docker's systemd driver accepts only a slice as the parent.
+        # Linux may schedule each session as a group (see sched(7)), and every etcd on the host has its own session. In
+        # Docker's default cgroup, all containers together would have the CPU weight of one of those. With systemd,
+        # Docker may use its systemd driver, which accepts only a slice as the parent.
         if not Path("/run/systemd/system").exists():
             command.append("--cgroup-parent=/")
         return command
