@@ -4,6 +4,9 @@ from __future__ import annotations
 
 import base64
 import os
+import pwd
+import sys
+from types import SimpleNamespace
 
 import pytest
 from cryptography.hazmat.primitives.asymmetric import ed25519, rsa
@@ -97,6 +100,87 @@ def test_unknown_key_is_named_and_not_refused(default_file, line, key):
     default_file.write_text(f'[profile.default]\naddress = "temporal:7233"\n{line}')
     assert unknown_profile_key() == key
     assert read_settings().address == "temporal:7233"
+
+
+PROFILE = '[profile.default]\naddress = "temporal:7233"'
+LINUX_DIRECTORY, MACOS_DIRECTORY = ".config", "Library/Application Support"
+
+
+@pytest.fixture
+def home(monkeypatch, tmp_path):
+    """Return an empty home directory, which is also the current directory. XDG_CONFIG_HOME is unset."""
+    monkeypatch.setenv("HOME", str(tmp_path))
+    monkeypatch.delenv("XDG_CONFIG_HOME")
+    monkeypatch.chdir(tmp_path)
+    return tmp_path
+
+
+def write_profile(directory, text):
+    file = directory / "temporalio" / "temporal.toml"
+    file.parent.mkdir(parents=True)
+    file.write_text(text)
+    return file
+
+
+@pytest.mark.parametrize("text", ["api_key = hunter2", PROFILE], ids=["invalid", "valid"])
+def test_macos_file_is_ignored_on_linux(home, text):
+    write_profile(home / MACOS_DIRECTORY, text)
+    assert not is_temporal_configured()
+    assert describe_missing_address() == ""
+
+
+@pytest.mark.parametrize("value", ["config", "./config", "~/config"])
+def test_relative_xdg_config_home_is_ignored_as_by_the_sdk(home, monkeypatch, value):
+    monkeypatch.setenv("XDG_CONFIG_HOME", value)
+    write_profile(home / LINUX_DIRECTORY, PROFILE)
+    assert read_settings().address == "temporal:7233"
+    assert is_temporal_configured()
+
+
+def test_empty_home_variable_falls_back_to_the_user_database(home, monkeypatch):
+    """The SDK does the same, whereas Python would expand `~` to the root directory."""
+    monkeypatch.setenv("HOME", "")
+    monkeypatch.setattr(pwd, "getpwuid", lambda uid: SimpleNamespace(pw_dir=str(home)))
+    file = write_profile(home / LINUX_DIRECTORY, "[profile.default]")
+    assert str(file) in describe_missing_address()
+
+
+@pytest.mark.parametrize("directories", [(LINUX_DIRECTORY, MACOS_DIRECTORY), (MACOS_DIRECTORY, LINUX_DIRECTORY)])
+def test_profile_in_either_place_counts_on_macos(home, monkeypatch, directories):
+    monkeypatch.setattr(sys, "platform", "darwin")
+    file = write_profile(home / directories[0], "[profile.prod]")
+    write_profile(home / directories[1], "# empty")
+    assert describe_missing_address().endswith(f": {file} (profiles: prod)")
+
+
+@pytest.mark.parametrize("directory", [LINUX_DIRECTORY, MACOS_DIRECTORY])
+@pytest.mark.parametrize("text", ["api_key = hunter2", 'profile = "hunter2"', '[profile.default]\ntls = "hunter2"'])
+def test_invalid_file_is_named_without_its_lines(home, monkeypatch, directory, text):
+    monkeypatch.setattr(sys, "platform", "darwin")
+    file = write_profile(home / directory, text)
+    problem = describe_missing_address()
+    assert str(file) in problem
+    assert "TOML parse error at line" in problem
+    assert "hunter2" not in problem
+
+
+@pytest.mark.parametrize("in_profile", [False, True], ids=["variable", "profile"])
+@pytest.mark.parametrize("credentials", ["user:hunter2", "https://user:hunter2", "hunter2", "user:a@b/hunter2\n"])
+@pytest.mark.parametrize("server", ["host:7233", "host"])
+def test_address_with_credentials_is_refused_without_them(default_file, monkeypatch, server, credentials, in_profile):
+    if in_profile:
+        default_file.write_text(f"[profile.default]\naddress = '''{credentials}@{server}'''")
+    else:
+        monkeypatch.setenv("TEMPORAL_ADDRESS", f"{credentials}@{server}")
+    with pytest.raises(InvalidConfiguration) as caught:
+        read_settings()
+    assert f"invalid TEMPORAL_ADDRESS '…@{server}': use HOST:PORT" in str(caught.value)
+    assert "hunter2" not in str(caught.value)
+
+
+def test_socket_path_may_contain_an_at_sign(monkeypatch):
+    monkeypatch.setenv("TEMPORAL_ADDRESS", "unix:/home/ann@example.com/temporal.sock")
+    assert read_settings().address == "unix:/home/ann@example.com/temporal.sock"
 
 
 def spellings(key):
