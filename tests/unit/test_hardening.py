@@ -117,7 +117,7 @@ def test_every_image_has_version_or_digest():
     images |= set(re.findall(r"^ARG BASE=(\S+)$", (DEPLOY / "Dockerfile").read_text(), re.MULTILINE))
     assert images
     for image in images:
-        assert re.search(r"@sha256:[0-9a-f]{64}$|:v?\d+(\.\d+)+(-\w+)?$", image), image
+        assert re.search(r"@sha256:[0-9a-f]{64}$|:v?\d+(\.\d+)+(rc\d+|-\w+)?$", image), image
 
 
 # ---- Dependencies ----
@@ -157,7 +157,8 @@ def images():
 
 def test_third_party_images_are_pinned_by_digest():
     """A tag can be moved at any time. Our own images have no digest until they are built."""
-    third_party = [image for image in images() if not re.fullmatch(r"build|memberflow(-etcd)?(:[\d.]+)?", image)]
+    our_own = re.compile(r"build|memberflow(-etcd)?(:[\d.]+(rc\d+)?)?")
+    third_party = [image for image in images() if not our_own.fullmatch(image)]
     assert len(third_party) >= 3
     for image in third_party:
         assert re.fullmatch(r"[\w./-]+:[\w.-]+@sha256:[0-9a-f]{64}", image), image
