@@ -192,7 +192,16 @@ class AutoscalingGroup(ContainerNetwork):
         eventually(lambda: text.encode() in container.logs(), f"{text!r} in the log", TIMEOUT, 0.5)
 
     def wait_until_voters(self, *names: str) -> None:
-        eventually(lambda: all(self.probe(name, "/readyz") == 200 for name in names), f"{names} to vote", TIMEOUT, 0.5)
+        eventually(lambda: all(map(self._is_voter, names)), f"{names} to vote", TIMEOUT, 0.5)
+
+    def _is_voter(self, name: str) -> bool:
+        """
+        Probe /readyz twice, because a learner can pass it once (measured on etcd 3.7.1).
+
+        A new member learns from its first snapshot that it is a learner. An earlier request can pass that check, and
+        then wait for the snapshot in its linearizable read.
+        """
+        return all(self.probe(name, "/readyz") == 200 for _ in range(2))
 
     def members(self) -> dict[str, Any]:
         """Return etcd's member list, by name."""

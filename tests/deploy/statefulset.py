@@ -103,7 +103,8 @@ class StatefulSet(ContainerNetwork):
             return False
 
     def wait_until_ready(self, *names: str) -> None:
-        eventually(lambda: all(map(self.is_ready, names)), f"{', '.join(names)} to be ready", TIMEOUT, 0.5)
+        """Probe each pod twice, because a learner can pass /readyz with a request that precedes its first snapshot."""
+        eventually(lambda: all(map(self.is_ready, names * 2)), f"{', '.join(names)} to be ready", TIMEOUT, 0.5)
 
     def memberflow(self, *args: str) -> CommandResult:
         """Run a command in the worker's pod."""
