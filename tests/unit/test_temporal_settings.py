@@ -103,7 +103,8 @@ def test_unknown_key_is_named_and_not_refused(default_file, line, key):
 
 
 PROFILE = '[profile.default]\naddress = "temporal:7233"'
-LINUX_DIRECTORY, MACOS_DIRECTORY = ".config", "Library/Application Support"
+LINUX_DIRECTORY = ".config"
+MACOS_DIRECTORY = "Library/Application Support"
 
 
 @pytest.fixture
