@@ -68,8 +68,8 @@ def test_watch_exits_when_new_member_formed_its_own_cluster(harness, tmp_path):
     join.new.flags = flags
     watch = harness.run("watch", cluster.name, join.new.name)
     assert watch.code == 4, watch
-    assert "empty its data directory and restart it with" in watch.stderr.lower(), watch
-    assert f"the variables in {join.env_file}" in watch.stderr, watch
+    remedy = f"Otherwise, empty its data directory and restart it with the variables in {join.env_file}"
+    assert remedy in " ".join(watch.stderr.split()), watch
     assert "--config-file" in watch.stderr, watch
     assert f"memberflow env {cluster.name} {join.new.name} -o yaml" in watch.stderr, watch
     join.new.kill()

@@ -5,7 +5,10 @@ from __future__ import annotations
 from memberflow.payloads.requests import JoinRequest
 from support.fake_etcd.scenarios import failure, url
 
-DELETE_DATA = "if etcd-9 was started, delete its data directory before it joins again. "
+DELETE_DATA = (
+    "if etcd-9 was started, delete its data directory before it joins again, "
+    "unless it serves another cluster you need. "
+)
 
 
 async def test_start_timeout_rolls_back(make_scenario):

@@ -12,6 +12,7 @@ from status_builders import NEW_ID, NEW_URL, cluster, context, learner
 from memberflow.client import past_hints
 from memberflow.client.past_hints import advises_wiping, with_checked_hint
 from memberflow.membership.diagnosis.later_member import find_later_member
+from memberflow.membership.diagnosis.startup import hint_after_rollback
 from memberflow.membership.reasons.failures import Failure
 from memberflow.membership.rules.promote import evaluate_promotion_verified
 from memberflow.membership.steps import ADD, PROMOTE
@@ -86,3 +87,10 @@ def test_change_whose_learner_was_removed_spares_a_later_member(evaluate, is_old
     verdict = evaluate(cluster(3, learner()), removed)
     assert verdict.code == Failure.REMOVED_BY_OTHERS
     assert advises_wiping(verdict.hint) is is_old_member, verdict
+
+
+def test_advice_for_a_removed_learner_spares_a_member_of_another_cluster():
+    """The peer URL may have been wrong, and have led to that member."""
+    for hint in (hint_after_rollback("etcd-9 was started"), PROMOTE.evaluate(cluster(3), context(NEW_ID)).hint):
+        assert advises_wiping(hint)
+        assert "unless it serves another cluster you need" in hint

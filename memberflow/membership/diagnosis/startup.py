@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from memberflow.membership.diagnosis.peers import advise_on_name_resolution
+from memberflow.membership.diagnosis.wording import UNLESS_IN_USE
 from memberflow.membership.model.member_env import member_list_source
 from memberflow.membership.model.status import ClusterStatus, RaftState
 from memberflow.membership.model.verdicts import StepContext
@@ -31,7 +32,7 @@ def describe_variables(cluster: str, name: str, env_file: object = None) -> str:
 
 def hint_after_rollback(condition: str, next_hint: str = "") -> str:
     """Put the advice for a removed learner before `next_hint`. etcd exits if it is started with that learner's data."""
-    advice = f"if {condition}, delete its data directory before it joins again"
+    advice = f"if {condition}, delete its data directory before it joins again, {UNLESS_IN_USE}"
     return join_sentences([advice, next_hint]) if next_hint else advice
 
 
@@ -65,7 +66,13 @@ def _diagnose_probe_result(status: ClusterStatus, context: StepContext, probe_re
         "If etcd reads a --config-file, it ignores the variables: put the output of "
         f"`memberflow env {context.cluster} {context.name} -o yaml` into that file, in place of the same keys"
     )
-    start_afresh = f"empty its data directory and restart it with {variables}\n{config_file}"
+    # A wrong peer URL or cluster name can lead to a voter of another cluster, which may even have the same cluster ID.
+    other_cluster = (
+        "that etcd serves another cluster that you need, keep its data, and cancel the change with "
+        f"`memberflow cancel {context.cluster} {context.name}`"
+    )
+    wipe = f"empty its data directory and restart it with {variables}\n{config_file}"
+    start_afresh = f"if {other_cluster}. Otherwise, {wipe}"
     check_connection = "check that the voters can reach this URL and trust its certificate"
     check_connection += advise_on_name_resolution(context.peer_urls[0], "they")
     leader_view = "the leader reports no progress for it"
@@ -73,7 +80,10 @@ def _diagnose_probe_result(status: ClusterStatus, context: StepContext, probe_re
         leader_view = _LEADER_VIEW_BY_STATE.get(progress.state, f"the leader reports it as {progress.state}")
 
     if has_kind(probe_result, Kind.ClientCertRequired):
-        message = f"a server is listening at its peer URL, but {leader_view}. It has probably formed its own cluster"
+        message = (
+            f"a server is listening at its peer URL, but {leader_view}. It has probably formed its own cluster, or "
+            "the URL or the cluster's name is wrong"
+        )
         return Reason(message, f"{start_afresh}\nIf it already has these settings, {check_connection}")
     if isinstance(probe_result, MemberflowError):
         start = f"start etcd there with an empty data directory and {variables}"
@@ -90,16 +100,16 @@ def _diagnose_probe_result(status: ClusterStatus, context: StepContext, probe_re
         return Reason(f"nothing responds at its peer URL ({probe_result})", "\n".join(advice))
     if probe_result != status.cluster_id:
         message = (
-            f"a different cluster ({probe_result}) responds at its peer URL, so it was started with old data or "
-            "without its ETCD_* variables"
+            f"a different cluster ({probe_result}) responds at its peer URL, so either the URL or the cluster's name "
+            "is wrong, or it was started with old data or without its ETCD_* variables"
         )
         return Reason(message, start_afresh)
     # Two clusters have the same ID if they were founded with the same peer URLs and token.
     message = f"it responds to this worker at its peer URL, and {leader_view}"
     if probe_result == _DEFAULT_CLUSTER_ID:
         message += ". It has etcd's default cluster ID, as the voters do, so it probably runs with old data"
-        return Reason(message, f"{start_afresh}\nIf it was started that way, {check_connection}")
-    return Reason(message, f"{check_connection}\nIf etcd has run there before, {start_afresh}")
+        return Reason(message, f"{start_afresh}\nIf it already has these settings, {check_connection}")
+    return Reason(message, f"{check_connection}\nIf {other_cluster}. Otherwise, if etcd has run there before, {wipe}")
 
 
 def _advice_on_exit(status: ClusterStatus, context: StepContext) -> Iterator[str]:

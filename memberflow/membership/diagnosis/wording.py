@@ -29,6 +29,8 @@ FREE_SPACE_HINT = (
     "compact and defragment the database, or raise the voters' --quota-backend-bytes. Then run `etcdctl alarm disarm`, "
     "and the same command again"
 )
+#: The exception to wiping a new member. A wrong peer URL or cluster name may have led to a voter of another cluster.
+UNLESS_IN_USE = "unless it serves another cluster you need"
 
 
 def replace_command(cluster: str, old_id: str, name: str = "NAME", peer_urls: Iterable[str] = ("URL",)) -> str:
