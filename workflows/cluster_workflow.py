@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from dataclasses import replace
 from typing import Any
 
@@ -20,6 +20,11 @@ from workflows.run_activity import MAX_SUMMARY_LENGTH, Abort, await_activity, st
 
 #: What a change is waiting for while a routine status check runs.
 CHECKING_STATUS = Reason("checking the cluster status", code=Code.CHECKING_STATUS)
+
+
+def as_reason(warning: Reason) -> Reason:
+    """Return a warning as the view stores it, without the fields of a verdict."""
+    return Reason(warning.message, warning.hint, warning.code, foreign_learner_id=warning.foreign_learner_id)
 
 
 class ClusterWorkflow:
@@ -41,6 +46,8 @@ class ClusterWorkflow:
         self.task_queue: str | None = None
         #: The warnings about the cluster as of the last status check. The view has those about the change.
         self.cluster_warnings: tuple[Reason, ...] = ()
+        #: The IDs of the members that are known to be learners.
+        self.learner_ids: tuple[str, ...] = ()
         self._stage_started_at = workflow.time()
 
     @workflow.query(description="The current stage, what it is waiting for, sync progress, and the requests sent")
@@ -114,7 +121,7 @@ class ClusterWorkflow:
 
     def warn(self, warning: Reason) -> None:
         """Add a warning to the view and the outcome, unless it is already there."""
-        warning = Reason(warning.message, warning.hint, warning.code)
+        warning = as_reason(warning)
         if warning.code == Code.PEER_CONNECTIVITY_UNKNOWN:  # its message varies with the members
             is_known = any(known.code == warning.code for known in self.view.warnings)
         else:
@@ -122,6 +129,16 @@ class ClusterWorkflow:
         if not is_known:
             self.update_view(warnings=(*self.view.warnings, warning))
             workflow.logger.warning(warning.message, extra={"code": warning.code})
+
+    def withdraw_warnings(self, outdated: Collection[Reason]) -> None:
+        """Remove warnings from the view and the outcome."""
+        self.update_view(warnings=tuple(warning for warning in self.view.warnings if warning not in outdated))
+
+    def record_learners(self, learner_ids: Iterable[str]) -> None:
+        """Record the current learners, and withdraw the warning about any other, whose hint could remove a voter."""
+        self.learner_ids = tuple(learner_ids)
+        about_learners = [warning for warning in self.view.warnings if warning.foreign_learner_id]
+        self.withdraw_warnings([w for w in about_learners if w.foreign_learner_id not in self.learner_ids])
 
     def record_cluster_warnings(self, warnings: Iterable[Reason]) -> None:
         """

@@ -133,6 +133,8 @@ class CompareResult:
     cluster_warnings: tuple[Reason, ...] = ()
     #: How many voters can fail without losing quorum.
     failure_tolerance: int | None = None
+    #: The IDs of the learners.
+    learner_ids: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True)

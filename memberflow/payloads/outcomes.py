@@ -29,7 +29,14 @@ OutcomeKind = Literal[
 #: The outcomes of a successful change.
 SUCCESSES = frozenset({"promoted", "already-voter", "removed", "already-removed", "replaced", "applied", "no-changes"})
 #: The fields that only memberflow itself reads. The CLI's output and the reference omit them.
-INTERNAL_FIELDS = {"leaving", "previous_voter_urls", "voters_before", "change_warnings", "cluster_warnings"}
+INTERNAL_FIELDS = {
+    "leaving",
+    "previous_voter_urls",
+    "voters_before",
+    "learner_ids",
+    "change_warnings",
+    "cluster_warnings",
+}
 
 
 class Outcome(BaseModel):
@@ -96,6 +103,8 @@ class Outcome(BaseModel):
     voters_before: int = 0
     #: For an apply, a description of each completed change.
     changes: tuple[str, ...] = ()
+    #: The IDs of the members that the change last knew to be learners. Empty for an apply.
+    learner_ids: tuple[str, ...] = ()
     #: The two parts of `warnings`: those about the change, and those about the cluster as of the last status check.
     change_warnings: tuple[Reason, ...] = ()
     cluster_warnings: tuple[Reason, ...] = ()

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 
 @dataclass(frozen=True)
@@ -19,6 +19,8 @@ class Reason:
     hint: str = ""
     #: A stable CamelCase identifier: a `Code` for waits and warnings, or a `Failure` or an etcd error name otherwise.
     code: str = ""
+    #: The ID of the foreign learner that a wait or a warning is about. Empty if it has another cause.
+    foreign_learner_id: str = field(default="", kw_only=True)
 
     def __str__(self) -> str:
         return f"{self.message} ({self.code})" if self.code else self.message
