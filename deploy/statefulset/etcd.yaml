@@ -132,6 +132,9 @@ spec:
               port: metrics
             periodSeconds: 5
             timeoutSeconds: 5
+            # A learner can pass one probe, because it does not know its role until its first snapshot. If it counted
+            # as ready, the PodDisruptionBudget would allow the eviction of a voter that the quorum needs.
+            successThreshold: 2
           resources:
             requests:
               cpu: 200m

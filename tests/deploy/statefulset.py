@@ -103,8 +103,10 @@ class StatefulSet(ContainerNetwork):
             return False
 
     def wait_until_ready(self, *names: str) -> None:
-        """Probe each pod twice, because a learner can pass /readyz with a request that precedes its first snapshot."""
-        eventually(lambda: all(map(self.is_ready, names * 2)), f"{', '.join(names)} to be ready", TIMEOUT, 0.5)
+        """Wait until each pod passes as many consecutive probes as the manifest requires."""
+        [container] = STATEFUL_SET["template"]["spec"]["containers"]
+        probes = names * container["readinessProbe"]["successThreshold"]
+        eventually(lambda: all(map(self.is_ready, probes)), f"{', '.join(names)} to be ready", TIMEOUT, 0.5)
 
     def memberflow(self, *args: str) -> CommandResult:
         """Run a command in the worker's pod."""
