@@ -18,7 +18,8 @@ from support.policies import LOOSE
 
 def suggested(result, command):
     """Return the arguments of the last suggested command of this kind."""
-    *_, line = re.findall(rf"memberflow ({command} [^`\n]+)", result.stdout + result.stderr)
+    output = (result.stdout + result.stderr).replace("\\\n", "")  # joins continued lines, as a shell does
+    *_, line = re.findall(rf"memberflow ({command} [^`\n]+)", output)
     return shlex.split(line)
 
 
@@ -27,13 +28,16 @@ def test_mistakes_on_the_way_to_a_replacement(harness, tmp_path):
     old, new = cluster.members[2], cluster.new_member("etcd-5")
     old_id = cluster.id_of(old)
     old.kill()
-    options = ["--peer-url", new.peer_url, "--until", "added", "--env-file", str(file)]
+    peer_url = ["--peer-url", new.peer_url]
+    cli_options = ["--until", "added", "--env-file", str(file)]
+    options = [*peer_url, *cli_options]
 
     waiting = harness.command("join", cluster.name, "etcd-5", *options)
     eventually(lambda: "replace it instead" in waiting.stderr_so_far(), "the hint to replace")
     waiting.interrupt()
     join = waiting.wait()
-    assert suggested(join, "replace") == ["replace", cluster.name, old_id, "etcd-5", *options], join
+    replacement = ["replace", cluster.name, old_id, "etcd-5", *peer_url, "--only-if-down", *cli_options]
+    assert suggested(join, "replace") == replacement, join
     assert suggested(join, "cancel") == ["cancel", cluster.name, "etcd-5"], join
     for name in ((), ("etcd5",)):
         cancel = harness.run("cancel", cluster.name, *name, "--requested-by", "ann")

@@ -103,7 +103,7 @@ def test_join_beside_a_dead_voter_suggests_replacing_it(voters):
 
     degraded = cluster(voters, down=("3",))
     [hint] = hints(join_checks(degraded, context()))
-    assert f"`memberflow replace prod 3 etcd-9 --peer-url {NEW_URL}`" in hint
+    assert f"`memberflow replace prod 3 etcd-9 --peer-url {NEW_URL} --only-if-down`" in hint
     assert hints(replace_checks(degraded)) == hints(join_checks(cluster(voters), context())) == []
 
 

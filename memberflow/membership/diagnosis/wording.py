@@ -95,7 +95,7 @@ def describe_name_mismatch(
     hint = f"if that is a mistake, set its --name to {name}, which takes effect at its next start"
     if not status.is_running(member):
         command = replace_command(cluster, member.id, name, peer_urls)
-        hint = f"if the machine was reinstalled, replace the member: `{command}`"
+        hint = f"if the machine was reinstalled, replace the member: `{command} --only-if-down`"
     return Warn(f"{name} is in the cluster under a different name, as {member.label}", hint, code=Code.NAME_MISMATCH)
 
 
