@@ -107,6 +107,21 @@ def test_join_beside_a_dead_voter_suggests_replacing_it(voters):
     assert hints(replace_checks(degraded)) == hints(join_checks(cluster(voters), context())) == []
 
 
+@pytest.mark.parametrize(
+    "change",
+    [
+        replace_request("1", "etcd-1"),
+        replace_request("1", "etcd-9", voter(1).peer_urls[0]),
+        replace_request("1", order="remove-first"),
+    ],
+    ids=["same name", "same URL", "remove-first"],
+)
+def test_add_is_not_predicted_if_no_voter_would_remain(change):
+    checks = replace_checks(cluster(1), change)
+    assert first_refusal(checks).code == Failure.LAST_VOTER
+    assert "join" not in [check.name for check in checks]
+
+
 def test_small_cluster_is_told_to_grow_not_to_lower_min_voters():
     [warning] = verdicts(check_voter_count(cluster(1), Policy(), "prod"))
     assert re.fullmatch("set min_voters .*, add a member: `memberflow join prod NAME --peer-url URL`", warning.hint)
