@@ -100,6 +100,24 @@ async def test_repeated_preflight_keeps_the_warning_about_skipped_checks(make_sc
     assert Code.PEER_CONNECTIVITY_UNKNOWN in (await join.result()).warning_codes
 
 
+async def test_repeated_preflight_keeps_the_warning_about_force_new_cluster(make_scenario, monkeypatch):
+    """The voter's command line cannot be read once it has stopped, which is when the warning matters most."""
+    scenario = make_scenario(5)
+    voter_id = scenario.member("etcd-5").id
+
+    def with_command_lines(_etcd, status, only=()):
+        return replace(status, forcing_new_cluster=(voter_id,) if voter_id in status.statuses else ())
+
+    monkeypatch.setattr(FakeEtcd, "with_command_lines", with_command_lines)
+    await waiting_join(scenario, "etcd-8")
+    join = await scenario.join()
+    await wait_until_queued(scenario, 1)
+    kill(scenario, "etcd-5")
+    auto_start_members(scenario)
+    scenario.start_learner("etcd-8")
+    assert (await join.result()).warning_codes.count(Code.FORCE_NEW_CLUSTER) == 1
+
+
 # ---- The warning about a foreign learner ----
 
 
