@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from unittest.mock import AsyncMock
 
 import pytest
 from apply_scenarios import apply_failure, auto_start_members, start_apply, voters, wait_for_child
@@ -10,6 +11,7 @@ from apply_scenarios import apply_failure, auto_start_members, start_apply, vote
 from memberflow.membership.model.status import Connectivity
 from memberflow.membership.reasons.codes import Code
 from memberflow.membership.reasons.failures import Failure
+from memberflow.payloads.lock import LockState
 from memberflow.payloads.requests import RemoveRequest, ReplaceRequest
 from support.fake_etcd.cluster import FakeMember
 from support.fake_etcd.etcd import FakeEtcd
@@ -127,8 +129,27 @@ async def replacement_queued_behind_another(scenario: Scenario):
     await wait_for_stage(await start_replacement(scenario, "etcd-4", "etcd-8"), "sync")
     second = await start_replacement(scenario, "etcd-5", "etcd-9")
     await wait_until_queued(scenario, 1)
-    assert Code.FOREIGN_LEARNER_PRESENT in await warning_codes(second)
     return second
+
+
+@pytest.mark.parametrize("has_lost_race", [False, True], ids=["lock was held", "lock seemed free"])
+async def test_change_does_not_offer_to_remove_a_learner_while_it_is_queued(make_scenario, monkeypatch, has_lost_race):
+    """It runs no status check in the queue, so it would not notice that learner's promotion."""
+    if has_lost_race:
+        monkeypatch.setattr("activities.preflight.read_lock", AsyncMock(return_value=LockState()))
+    second = await replacement_queued_behind_another(make_scenario(5))
+    assert Code.FOREIGN_LEARNER_PRESENT not in await warning_codes(second)
+
+
+async def test_warning_returns_after_the_queue_if_the_learner_remains(make_scenario):
+    scenario = make_scenario(5)
+    scenario.cluster.add_learner((url("etcd-9"),))
+    join = await waiting_join(scenario)  # adopts the learner, and therefore does not roll it back
+    removal = await scenario.start(RemoveRequest(cluster=scenario.name, member="etcd-5"))
+    await wait_until_queued(scenario, 1)
+    assert Code.FOREIGN_LEARNER_PRESENT not in await warning_codes(removal)
+    await join.cancel()
+    assert Code.FOREIGN_LEARNER_PRESENT in (await removal.result()).warning_codes
 
 
 async def test_queued_replacement_does_not_offer_to_remove_the_voter_that_joined_before_it(make_scenario):
