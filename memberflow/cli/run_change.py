@@ -262,7 +262,8 @@ def print_outcome(outcome: Outcome, code: int, headline: str | None = None, *, o
 def _print_outcome_text(outcome: Outcome, code: int, headline: str | None, omit: Collection[str]) -> None:
     write = print_stdout if code == DONE else print_stderr
     is_wait = code == STILL_RUNNING or outcome.failure in TIMEOUTS
-    write(headline or format_outcome(outcome), max_width=MAX_WAIT_WIDTH if is_wait else 0)
+    max_width = MAX_WAIT_WIDTH if is_wait else 0
+    write(headline or format_outcome(outcome), max_width=max_width)
     if outcome.changes and outcome.outcome != "applied":
         write("Completed changes:")
     for change in outcome.changes:
@@ -270,7 +271,7 @@ def _print_outcome_text(outcome: Outcome, code: int, headline: str | None, omit:
     for warning in outcome.warnings:
         if warning not in omit:
             write(f"Warning: {warning}")
-    print_hint(outcome.hint or _follow_up_hint(outcome), to_stdout=code == DONE)
+    print_hint(outcome.hint or _follow_up_hint(outcome), to_stdout=code == DONE, max_width=max_width)
 
 
 def _follow_up_hint(outcome: Outcome) -> str | None:
