@@ -147,7 +147,8 @@ def test_hint_is_conditional_if_watch_cannot_check_the_cluster(harness, dedicate
     assert dedicated.run("join", dedicated.cluster, new.name, "--peer-url", new.peer_url).code == 1
     watch = ("watch", dedicated.cluster, new.name, "--json")
     original = dedicated.run(*watch)
-    assert original.json["hint"].startswith(f"if {new.name} was started, delete its data directory"), original
+    advice = f"if {new.name} was started, back up and delete its data directory"
+    assert original.json["hint"].startswith(advice), original
 
     with rejecting_proxy(dedicated.address, StartWorkflowExecution=grpc.StatusCode.PERMISSION_DENIED) as (address, _):
         results = [harness.run(*watch, env={**dedicated.env, "TEMPORAL_ADDRESS": address})]

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import shlex
 import shutil
 import time
@@ -30,11 +31,12 @@ def test_wait_shows_its_deadline_and_timeout_prints_the_command_to_run_again(har
     eventually(lambda: diagnosis in harness.waiting_for(cluster.workflow_id(new)), "the diagnosis in the wait message")
     commands = harness.command("watch", cluster.name, new.name, "--timeout=0s"), harness.command("status", cluster.name)
     glance, status = (command.wait() for command in commands)
-    advice = f"Next: start etcd there with an empty data directory and the variables in {env_file}"
+    advice = "Next: back up any existing data, then start etcd there with an empty data directory and the variables in"
     for output in (glance.stderr, status.stdout):
         assert f"until {until}" in output, output
         assert output.count(diagnosis) == 1, output
-        assert advice in map(str.strip, output.splitlines()), output
+        # A long path is wrapped onto the next line.
+        assert re.search(rf"^ *{advice}\s+{re.escape(str(env_file))}$", output, re.MULTILINE), output
 
     result = watching.wait()
     error = result.stderr.partition("Error: ")[2]
@@ -68,7 +70,7 @@ def test_watch_exits_when_new_member_formed_its_own_cluster(harness, tmp_path):
     join.new.flags = flags
     watch = harness.run("watch", cluster.name, join.new.name)
     assert watch.code == 4, watch
-    remedy = f"Otherwise, empty its data directory and restart it with the variables in {join.env_file}"
+    remedy = f"Otherwise, back up and empty its data directory, and restart it with the variables in {join.env_file}"
     assert remedy in " ".join(watch.stderr.split()), watch
     assert "--config-file" in watch.stderr, watch
     assert f"memberflow env {cluster.name} {join.new.name} -o yaml" in watch.stderr, watch

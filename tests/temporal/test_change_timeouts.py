@@ -6,8 +6,8 @@ from memberflow.payloads.requests import JoinRequest
 from support.fake_etcd.scenarios import failure, url
 
 DELETE_DATA = (
-    "if etcd-9 was started, delete its data directory before it joins again, "
-    "unless it serves another cluster you need. "
+    "if etcd-9 was started, back up and delete its data directory before it joins again, unless that etcd serves "
+    "another cluster you need or is a voter that `memberflow status` still lists under another address. "
 )
 
 

@@ -89,8 +89,10 @@ def test_change_whose_learner_was_removed_spares_a_later_member(evaluate, is_old
     assert advises_wiping(verdict.hint) is is_old_member, verdict
 
 
-def test_advice_for_a_removed_learner_spares_a_member_of_another_cluster():
-    """The peer URL may have been wrong, and have led to that member."""
+def test_advice_for_a_removed_learner_spares_an_etcd_that_is_in_use():
+    """The peer URL may have been wrong, and have led to a voter of this cluster or of another."""
     for hint in (hint_after_rollback("etcd-9 was started"), PROMOTE.evaluate(cluster(3), context(NEW_ID)).hint):
         assert advises_wiping(hint)
-        assert "unless it serves another cluster you need" in hint
+        assert re.search("back up and (delete|empty) its data directory", hint)
+        assert "unless that etcd serves another cluster you need" in hint
+        assert "a voter that `memberflow status` still lists under another address" in hint

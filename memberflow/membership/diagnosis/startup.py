@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from memberflow.membership.diagnosis.peers import advise_on_name_resolution
-from memberflow.membership.diagnosis.wording import UNLESS_IN_USE
+from memberflow.membership.diagnosis.wording import ETCD_IS_IN_USE
 from memberflow.membership.model.member_env import member_list_source
 from memberflow.membership.model.status import ClusterStatus, RaftState
 from memberflow.membership.model.verdicts import StepContext
@@ -32,7 +32,7 @@ def describe_variables(cluster: str, name: str, env_file: object = None) -> str:
 
 def hint_after_rollback(condition: str, next_hint: str = "") -> str:
     """Put the advice for a removed learner before `next_hint`. etcd exits if it is started with that learner's data."""
-    advice = f"if {condition}, delete its data directory before it joins again, {UNLESS_IN_USE}"
+    advice = f"if {condition}, back up and delete its data directory before it joins again, unless {ETCD_IS_IN_USE}"
     return join_sentences([advice, next_hint]) if next_hint else advice
 
 
@@ -66,13 +66,13 @@ def _diagnose_probe_result(status: ClusterStatus, context: StepContext, probe_re
         "If etcd reads a --config-file, it ignores the variables: put the output of "
         f"`memberflow env {context.cluster} {context.name} -o yaml` into that file, in place of the same keys"
     )
-    # A wrong peer URL or cluster name can lead to a voter of another cluster, which may even have the same cluster ID.
-    other_cluster = (
-        "that etcd serves another cluster that you need, keep its data, and cancel the change with "
+    # This must precede the advice to restart that etcd, because stopping a voter can cost the quorum.
+    exception = (
+        f"{ETCD_IS_IN_USE}, leave it running, keep its data, and cancel the change with "
         f"`memberflow cancel {context.cluster} {context.name}`"
     )
-    wipe = f"empty its data directory and restart it with {variables}\n{config_file}"
-    start_afresh = f"if {other_cluster}. Otherwise, {wipe}"
+    wipe = f"back up and empty its data directory, and restart it with {variables}\n{config_file}"
+    start_afresh = f"if {exception}. Otherwise, {wipe}"
     check_connection = "check that the voters can reach this URL and trust its certificate"
     check_connection += advise_on_name_resolution(context.peer_urls[0], "they")
     leader_view = "the leader reports no progress for it"
@@ -86,10 +86,11 @@ def _diagnose_probe_result(status: ClusterStatus, context: StepContext, probe_re
         )
         return Reason(message, f"{start_afresh}\nIf it already has these settings, {check_connection}")
     if isinstance(probe_result, MemberflowError):
-        start = f"start etcd there with an empty data directory and {variables}"
+        # A wrong peer URL may lead to a voter that is stopped or behind a firewall.
+        start = f"back up any existing data, then start etcd there with an empty data directory and {variables}"
         # A founding member's ID derives from its --initial-* flags, so an empty data directory gets the old ID again.
         fix = "replace --name and --initial-* in its unit with an EnvironmentFile=, run systemctl daemon-reload"
-        old_unit = f'etcd logs "permanently removed", {fix}, and empty its data directory again'
+        old_unit = f'etcd logs "permanently removed", {fix}, then back up and empty its data directory again'
         other_advice = [config_file, *_advice_on_exit(status, context)]
         # On the old member's machine, that is the likeliest cause. A resumed replacement no longer knows which that is.
         old_peer_urls = context.old_peer_urls or context.peer_urls
@@ -109,7 +110,7 @@ def _diagnose_probe_result(status: ClusterStatus, context: StepContext, probe_re
     if probe_result == _DEFAULT_CLUSTER_ID:
         message += ". It has etcd's default cluster ID, as the voters do, so it probably runs with old data"
         return Reason(message, f"{start_afresh}\nIf it already has these settings, {check_connection}")
-    return Reason(message, f"{check_connection}\nIf {other_cluster}. Otherwise, if etcd has run there before, {wipe}")
+    return Reason(message, f"{check_connection}\nIf {exception}. Otherwise, if etcd has run there before, {wipe}")
 
 
 def _advice_on_exit(status: ClusterStatus, context: StepContext) -> Iterator[str]:

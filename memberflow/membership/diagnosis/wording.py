@@ -29,8 +29,11 @@ FREE_SPACE_HINT = (
     "compact and defragment the database, or raise the voters' --quota-backend-bytes. Then run `etcdctl alarm disarm`, "
     "and the same command again"
 )
-#: The exception to wiping a new member. A wrong peer URL or cluster name may have led to a voter of another cluster.
-UNLESS_IN_USE = "unless it serves another cluster you need"
+#: The exception to wiping a new member. A wrong peer URL or cluster name may have led to a voter of another cluster,
+#: which can even have the same cluster ID, or to a second address of one of this cluster's voters.
+ETCD_IS_IN_USE = (
+    "that etcd serves another cluster you need or is a voter that `memberflow status` still lists under another address"
+)
 
 
 def replace_command(cluster: str, old_id: str, name: str = "NAME", peer_urls: Iterable[str] = ("URL",)) -> str:

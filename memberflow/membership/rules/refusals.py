@@ -6,7 +6,7 @@ from collections.abc import Collection
 
 from memberflow.membership.diagnosis.later_member import find_later_member, hint_for_later_member
 from memberflow.membership.diagnosis.wording import (
-    UNLESS_IN_USE,
+    ETCD_IS_IN_USE,
     describe_divergence,
     hint_for_corrupt_alarm,
 )
@@ -50,7 +50,7 @@ def refuse_if_diverged(status: ClusterStatus, cluster: str) -> Refuse | None:
 def refuse_removed_by_others(status: ClusterStatus, context: StepContext) -> Refuse:
     """Refuse because the new member is gone. If another tool has added its machine again, it must keep its data."""
     later_member = find_later_member(status, context.name, context.peer_urls, {context.old_member_id})
-    hint = f"{UNLESS_IN_USE}, empty its data directory, then run the same command again"
+    hint = f"unless {ETCD_IS_IN_USE}, back up and empty its data directory, then run the same command again"
     return Refuse(
         f"{context.name} ({context.member_id}) was removed from the cluster by someone else",
         hint_for_later_member(later_member) if later_member else hint,
