@@ -36,9 +36,12 @@ ETCD_IS_IN_USE = (
 )
 
 
-def replace_command(cluster: str, old_id: str, name: str = "NAME", peer_urls: Iterable[str] = ("URL",)) -> str:
+def replace_command(
+    cluster: str, old_id: str, name: str = "NAME", peer_urls: Iterable[str] = ("URL",), *, only_if_down: bool = False
+) -> str:
     """Return the command that replaces a member. It has the ID, which also works if the name or URL is reused."""
-    return format_command("replace", cluster, old_id, name, peer_url=[_or_placeholder(url) for url in peer_urls])
+    urls = [_or_placeholder(url) for url in peer_urls]
+    return format_command("replace", cluster, old_id, name, peer_url=urls, only_if_down=only_if_down)
 
 
 def join_command(cluster: str, name: str = "NAME", peer_urls: Iterable[str] = ("URL",)) -> str:
@@ -97,8 +100,8 @@ def describe_name_mismatch(
     """Return the warning about a member that was requested as `name`, and has published another name at its start."""
     hint = f"if that is a mistake, set its --name to {name}, which takes effect at its next start"
     if not status.is_running(member):
-        command = replace_command(cluster, member.id, name, peer_urls)
-        hint = f"if the machine was reinstalled, replace the member: `{command} --only-if-down`"
+        command = replace_command(cluster, member.id, name, peer_urls, only_if_down=True)
+        hint = f"if the machine was reinstalled, replace the member: `{command}`"
     return Warn(f"{name} is in the cluster under a different name, as {member.label}", hint, code=Code.NAME_MISMATCH)
 
 

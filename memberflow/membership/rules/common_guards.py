@@ -116,9 +116,9 @@ def _hint_for_forced_command(status: ClusterStatus, context: StepContext) -> str
     if context.old_member_id is None:  # a join has no --force
         return ""
     if context.peer_urls:
-        command = replace_command(context.cluster, context.old_member_id, context.name, context.peer_urls)
-        if context.only_if_down:
-            command += " --only-if-down"
+        command = replace_command(
+            context.cluster, context.old_member_id, context.name, context.peer_urls, only_if_down=context.only_if_down
+        )
     else:
         command = format_command("remove", context.cluster, context.old_member_id)
     return hint_for_forcing(status, f"cancel the change if it has started, and run `{command} --force`")
