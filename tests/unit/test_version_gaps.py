@@ -5,15 +5,16 @@ from __future__ import annotations
 from dataclasses import replace
 
 import pytest
-from status_builders import NEW_ID, cluster, context, learner
+from status_builders import NEW_ID, cluster, context, learner, voter
 
 from memberflow.membership.model.status import ClusterStatus
-from memberflow.membership.model.verdicts import Ready, Refuse, warnings
+from memberflow.membership.model.verdicts import Ready, Refuse, Wait, warnings
 from memberflow.membership.reasons.codes import Code
+from memberflow.membership.reasons.documentation import Section
 from memberflow.membership.reasons.failures import Failure
 from memberflow.membership.reasons.reason import Reason
 from memberflow.membership.rules.cluster import check_cluster
-from memberflow.membership.steps import PROMOTE
+from memberflow.membership.steps import PROMOTE, REMOVE
 
 ONLY_ON_3_6 = "while the cluster has both, start or restart a member only on 3.6"
 
@@ -86,3 +87,32 @@ def test_warning_tells_a_gap_from_an_upgrade(versions, problem, hint):
     risk = warning(running(*versions), Code.VERSION_RISK)
     assert risk.message.endswith(problem)
     assert risk.hint == hint
+
+
+def test_known_bugs_do_not_lead_to_a_restart_on_3_5_beside_3_7():
+    status = running("3.5.21", "3.7.3", "3.7.3")
+    risk = warning(status, Code.VERSION_RISK)
+    assert "removed members may reappear" in risk.message
+    assert "upgrade to 3.5" not in risk.message
+    assert risk.hint == ONLY_ON_3_6
+    assert warning(status, Code.UPGRADE_RISK).hint == f"first follow {Section.VERSION_GAP}"
+
+
+def test_learner_with_zombies_is_not_sent_back_to_3_5_beside_3_7():
+    def hint(*voters):
+        status = replace(running(*voters, new="3.6.16"), removed_ids_in_learner_list=("abc",))
+        return PROMOTE.evaluate(status, context(NEW_ID)).hint
+
+    assert hint("3.5.21", "3.5.21") == "join it again with the same etcd version as the other members"
+    assert hint("3.5.21", "3.7.3") == f"first follow {Section.VERSION_GAP}"
+
+
+def test_downgrade_for_a_zombie_begins_with_the_members_on_3_7():
+    hint = REMOVE.evaluate(cluster(3, replace(voter(4), is_zombie=True)), context("4")).hint
+    assert hint.index("on 3.7 back to 3.6") < hint.index("3.5")
+
+
+def test_learner_that_is_too_old_is_told_which_version_to_run():
+    verdict = PROMOTE.evaluate(running("3.6.16", "3.7.3", new="3.5.35"), context(NEW_ID))
+    assert isinstance(verdict, Wait)
+    assert verdict.message.endswith("(restart it with etcd 3.6)")

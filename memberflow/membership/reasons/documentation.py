@@ -19,6 +19,7 @@ class Section(Enum):
     ETCD_ERRORS = (RUNBOOK, "Error messages from etcd and kubeadm")
     LAST_SURVIVOR = (RUNBOOK, "Recover from the last surviving voter")
     NEW_MEMBER_UNREACHABLE = (RUNBOOK, Failure.NEW_MEMBER_UNREACHABLE.value)
+    VERSION_GAP = ("etcd versions", "Do not skip a minor version")
 
     def __str__(self) -> str:
         page, heading = self.value
