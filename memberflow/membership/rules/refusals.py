@@ -25,9 +25,10 @@ def refuse_zombie(member: Member, consequence: str = "it has no vote") -> Refuse
         f"{member.label} is a zombie member (removed earlier but listed again, see etcd#20967); {consequence}",
         "do not remove it on etcd 3.6, not even with etcdctl, because etcd would crash. First move any members on "
         "3.7 back to 3.6, one at a time, even those that are down. Then, if the cluster version is 3.6, run "
-        "`etcdctl downgrade enable 3.5`, and continue only once it is 3.5. Restart the members one at a time with etcd "
-        f"3.5.26 or a later 3.5 release. If they still list the zombie, run `etcdctl member remove {member.id}`, which "
-        "is safe there. Then upgrade again",
+        "`etcdctl downgrade enable 3.5`, and continue only once it is 3.5 (if it stays at 3.6, run "
+        "`etcdctl downgrade cancel` and go no further). Restart the members one at a time with etcd 3.5.26 or a later "
+        f"3.5 release. If they still list the zombie, run `etcdctl member remove {member.id}`, which is safe there. "
+        "Then upgrade again",
         Failure.ZOMBIE_MEMBER,
     )
 
