@@ -173,6 +173,13 @@ def test_status_shows_the_voters(harness):
     assert harness.run("status", name).stdout.startswith(f"Cluster {name}: 3/3 voters healthy")
 
 
+def test_wide_status_shows_the_peer_urls(harness):
+    """The runbook compares them with the voters' addresses when a new member cannot reach any voter."""
+    cluster = harness.cluster()
+    output = harness.run("status", cluster.name, "-o", "wide").stdout
+    assert [member.peer_url for member in cluster.members if member.peer_url not in output.split()] == []
+
+
 ENV_COMMANDS = ("env prod NAME", "env prod NAME -o flags", "env prod NAME -o yaml")
 
 
@@ -260,4 +267,4 @@ def test_cluster_recovers_from_last_surviving_voter(harness, tmp_path, has_passw
 
 
 def test_every_command_in_the_error_tables_is_tested():
-    assert {*SCENARIOS, "status prod", *ENV_COMMANDS} == COMMANDS
+    assert {*SCENARIOS, "status prod", "status prod -o wide", *ENV_COMMANDS} == COMMANDS
