@@ -17,6 +17,7 @@ from memberflow.membership.rules.cluster import check_cluster
 from memberflow.membership.steps import PROMOTE, REMOVE
 
 ONLY_ON_3_6 = "while the cluster has both, start or restart a member only on 3.6"
+CHOOSE_A_VERSION = f"choose its version as described in {Section.VERSION_GAP}, and join it again"
 
 
 def running(*versions: str, new: str = "") -> ClusterStatus:
@@ -32,32 +33,32 @@ def warning(status: ClusterStatus, code: Code) -> Reason:
 
 
 @pytest.mark.parametrize(
-    ("voters", "new", "oldest", "advised"),
+    ("voters", "new", "oldest", "hint"),
     [
-        (("3.5.35",), "3.7.3", "3.5.35", "3.5"),
-        (("3.5.35", "3.5.33"), "3.7.0-rc.1", "3.5.33", "3.5"),
-        (("3.7.3", "3.5.35", "3.7.3"), "3.7.3", "3.5.35", "3.6"),
-        (("3.5.35", "3.6.16", "3.6.16"), "3.7.3", "3.5.35", "3.6"),
-        (("3.5.35", "3.5.35", "3.5.35"), "3.8.0", "3.5.35", "3.5"),
-        (("3.6.16", "3.6.16", "3.6.16"), "3.8.0", "3.6.16", "3.6"),
-        (("3.10.0", "3.9.0", "3.10.0"), "3.11.0", "3.9.0", "3.10"),
+        (("3.5.35",), "3.7.3", "3.5.35", "join it again with etcd 3.5"),
+        (("3.5.35", "3.5.33"), "3.7.0-rc.1", "3.5.33", "join it again with etcd 3.5"),
+        (("3.7.3", "3.5.35", "3.7.3"), "3.7.3", "3.5.35", CHOOSE_A_VERSION),
+        (("3.5.35", "3.6.16", "3.6.16"), "3.7.3", "3.5.35", CHOOSE_A_VERSION),
+        (("3.5.35", "3.5.35", "3.5.35"), "3.8.0", "3.5.35", "join it again with etcd 3.5"),
+        (("3.6.16", "3.6.16", "3.6.16"), "3.8.0", "3.6.16", "join it again with etcd 3.6"),
+        (("3.10.0", "3.9.0", "3.10.0"), "3.11.0", "3.9.0", CHOOSE_A_VERSION),
     ],
 )
-def test_learner_that_skips_a_minor_version_is_refused(voters, new, oldest, advised):
+def test_learner_that_skips_a_minor_version_is_refused(voters, new, oldest, hint):
     verdict = PROMOTE.evaluate(running(*voters, new=new), context(NEW_ID))
     assert isinstance(verdict, Refuse)
     assert verdict.code == Failure.UNFIT_MEMBER
     assert f"runs etcd {new}" in verdict.message
     assert oldest in verdict.message
-    assert verdict.hint == f"join it again with etcd {advised}"
+    assert verdict.hint == hint
 
 
-def test_oldest_version_is_not_advised_while_a_member_is_unresponsive():
+def test_no_version_is_advised_while_a_member_is_unresponsive():
     """That member may run 3.7."""
     status = running("3.5.35", "3.5.35", "3.7.3", new="3.7.3")
     del status.statuses["3"]
     status.unresponsive["3"] = "DeadlineExceeded"
-    assert PROMOTE.evaluate(status, context(NEW_ID)).hint == "join it again with etcd 3.6"
+    assert PROMOTE.evaluate(status, context(NEW_ID)).hint == CHOOSE_A_VERSION
 
 
 @pytest.mark.parametrize(
