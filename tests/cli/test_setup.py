@@ -12,6 +12,7 @@ from machine import Machine
 
 from memberflow.cli.cluster_entry import ClusterEntry
 from memberflow.client.errors import CommandError
+from memberflow.local.etcd_cluster import LocalMember, kill_all
 from memberflow.local.etcd_detection import DetectedEtcd
 from memberflow.local.processes import free_port
 from support.harness.core import dead_follower
@@ -130,6 +131,30 @@ def test_missing_client_certificate_hint_points_to_etcdctl_variables(machine):
     assert "the server requires a client certificate" in result.stderr, result
     assert "Next: check the endpoints and certificates in the ETCDCTL_* variables" in result.stderr, result
     assert "clusters file" not in result.stderr, result
+
+
+def test_separate_clusters_with_default_ids_are_refused(machine, etcd_binary, tmp_path, request):
+    """Without the --initial-* flags, each etcd founds a cluster of its own, and all have the same IDs (etcd#8997)."""
+    members = [LocalMember(name, etcd_binary, tmp_path / name) for name in ("m1", "m2")]
+    request.addfinalizer(lambda: kill_all(members))
+    for member in members:
+        member.start()
+        member.wait_until_serving()
+    first, second = sorted(members, key=lambda member: member.client_url)
+    machine.env = {name: value for name, value in machine.env.items() if not name.startswith("ETCDCTL_")}
+    result = machine.run("setup", "prod", "--endpoints", f"{second.client_url},{first.client_url}")
+    message = (
+        "separate clusters, each with its own data, respond as member 8e9e05c52164694d: "
+        f"{first.name} at {first.client_url}, {second.name} at {second.client_url}"
+    )
+    hint = (
+        "Next: if this persists, back up each with `etcdctl snapshot save`, and compare their keys. "
+        "Choose the one whose data you need, and stop etcd on the others"
+    )
+    assert result.code == 1, result
+    assert message in result.stderr, result
+    assert hint in result.stderr, result
+    assert not machine.file.exists()
 
 
 def test_unreachable_existing_entry_suggests_etcdctl_endpoints(machine, cluster):

@@ -179,4 +179,5 @@ def test_one_function_words_the_advice_to_stop_a_voter():
         found |= {(path.name, match[0]) for text in texts for match in advice.finditer(text)}
     for_voters = {("stop_advice.py", "stop etcd"), ("quorum_loss.py", "stop etcd"), ("cluster.py", "stop the half")}
     for_unfit_learners = {("new_member.py", "stop etcd"), ("outcome.py", "stop etcd")}  # no quorum depends on them
-    assert found == for_voters | for_unfit_learners
+    for_separate_clusters = {("identity.py", "stop etcd")}  # they are not members of the cluster that is kept
+    assert found == for_voters | for_unfit_learners | for_separate_clusters

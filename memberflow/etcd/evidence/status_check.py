@@ -38,6 +38,7 @@ from memberflow.membership.diagnosis.wording import LATENCY_LIMIT
 from memberflow.membership.model.status import ClusterStatus, Member
 from memberflow.membership.reasons.errors import ClusterUnreachable, MemberflowError, WrongCluster
 from memberflow.membership.reasons.etcd_errors import EtcdError, Kind, has_kind, is_permanent
+from memberflow.membership.rules.identity import require_unique_voter_ids
 from memberflow.threads import in_background
 
 # A check usually takes milliseconds. Unresponsive voters add one request timeout, and an unresponsive learner another.
@@ -198,7 +199,8 @@ class StatusCheck:
         Send the requests and return the result. Call it once.
 
         If no member list can be read, it raises a permanent error if there is one (rejected credentials or an invalid
-        configuration), WrongCluster if only another cluster responds, and ClusterUnreachable otherwise.
+        configuration), WrongCluster if only another cluster responds, and ClusterUnreachable otherwise. It also raises
+        WrongCluster if separate clusters respond as one voter.
         """
         for url in self._scope.unconfirmed_urls:
             self._background[url] = in_background(partial(self._query_status, [url]), "etcd")
@@ -338,8 +340,10 @@ def _evaluate(scope: Scope, cluster_id: int, responses: Responses, lists: Mappin
     """
     Determine the leader and the authoritative member list, discarding the responses that have a refuted term.
 
-    Raises ClusterUnreachable if that leaves no member list.
+    Raises ClusterUnreachable if that leaves no member list, and WrongCluster if separate clusters respond as one voter.
     """
+    require_unique_voter_ids(_voters_at_endpoints(scope, lists))
+
     majority_list = agreement.majority_member_list(lists)
     voter_ids = {m.id for m in majority_list if not m.is_learner}
     statuses = _match(scope, majority_list, responses).statuses
@@ -371,6 +375,16 @@ def _evaluate(scope: Scope, cluster_id: int, responses: Responses, lists: Mappin
     if leader_url and leader_url in reader_urls:
         return replace(result, lists={leader_url: lists[leader_url], **result.lists})
     return result
+
+
+def _voters_at_endpoints(scope: Scope, lists: Mapping[str, ServedList]) -> dict[str, Member]:
+    """
+    Return the voter at each configured endpoint, as it appears in its own member list.
+
+    Other URLs must not fail a check: they may be forged, and only a check that succeeds makes the worker forget them.
+    """
+    configured = {url: served for url, served in lists.items() if url in scope.endpoints}
+    return {url: m for url, served in configured.items() for m in served.members if m.id == served.voter_id}
 
 
 def _match(scope: Scope, members: tuple[Member, ...], responses: Responses) -> Matches:

@@ -78,7 +78,8 @@ class Failure(StrEnum):
     OLD_MEMBER_GONE = "OldMemberGone"
     #: No member env is issued, because the member has started before and is down. On an empty disk, it would panic.
     ALREADY_STARTED = "AlreadyStarted"
-    #: The endpoints belong to a different etcd cluster than expected.
+    #: The endpoints belong to a different etcd cluster than expected, or to separate clusters with the same cluster
+    #: and member ID.
     WRONG_CLUSTER = "WrongCluster"
     #: No worker ran the status check in time. This affects only read-only commands such as `memberflow status`; a
     #: change waits until a worker is available.

@@ -22,9 +22,10 @@ from collections import Counter
 from collections.abc import Iterable, Mapping
 
 from memberflow.membership.hex_ids import format_cluster_id_setting
-from memberflow.membership.model.status import ClusterStatus
+from memberflow.membership.model.status import ClusterStatus, Member
 from memberflow.membership.model.verdicts import Refuse
 from memberflow.membership.reasons.errors import ClusterUnreachable, MemberflowError, WrongCluster
+from memberflow.membership.reasons.escaping import sanitize_prose
 from memberflow.membership.reasons.etcd_errors import AUTH_ERRORS, Kind, has_kind
 from memberflow.membership.reasons.failures import Failure
 from memberflow.membership.reasons.lists import join_words
@@ -34,6 +35,11 @@ SHARED_ID_HINT = (
     "if they are one etcd cluster, list it under only one name. If they are not (one is a disk clone, or both were "
     "founded with the same peer URLs and token), give each entry its own `task_queue`. With a shared Temporal, "
     "also start a worker for it: `memberflow worker --serve QUEUE`"
+)
+#: An outcome stores this hint, and may be read long after the conflict has ended.
+SEPARATE_CLUSTERS_HINT = (
+    "if this persists, back up each with `etcdctl snapshot save`, and compare their keys. "
+    "Choose the one whose data you need, and stop etcd on the others"
 )
 
 
@@ -86,6 +92,22 @@ def require_configured_id(change_cluster_id: str, configured_id: str) -> None:
         raise WrongCluster(
             f"this change started on cluster {change_cluster_id}, but the clusters file has cluster_id {configured_id}"
         )
+
+
+def require_unique_voter_ids(voter_by_url: Mapping[str, Member]) -> None:
+    """
+    Raise WrongCluster if one voter ID has different names or client URLs at two endpoints.
+
+    `voter_by_url` has the voter at each endpoint, as it appears in its own member list. Every etcd that first starts
+    with the default peer URL and token founds a cluster with the same cluster and member ID (etcd#8997).
+    """
+    for voter_id in sorted({voter.id for voter in voter_by_url.values()}):
+        same_id = {url: voter for url, voter in voter_by_url.items() if voter.id == voter_id}
+        if len({(voter.name, voter.client_urls) for voter in same_id.values()}) > 1:
+            machines = sanitize_prose(", ".join(f"{same_id[url].name} at {url}" for url in sorted(same_id)))
+            error = WrongCluster(f"separate clusters, each with its own data, respond as member {voter_id}: {machines}")
+            error.hint = SEPARATE_CLUSTERS_HINT
+            raise error
 
 
 def refuse_changed_id(status: ClusterStatus, previous_id: str, file: object = "the clusters file") -> Refuse | None:
