@@ -13,7 +13,7 @@ demo: $(UV)
 	@$(RUN) memberflow demo $(if $(KEEP),--keep)
 	@echo 'To keep the demo running from this checkout, use `make demo KEEP=1`.'
 
-# Run one test per guarantee, plus all tests that need no cluster. N can exceed the number of cores: a test process
+# Run the guarantees' tests, plus all tests that need no cluster. N can exceed the number of cores: a test process
 # uses about a third of a core and otherwise waits for etcd and Temporal.
 N ?= 4
 PYTEST = $(SAVE_EXIT_CODE)$(RUN) pytest -n $(N) --dist loadfile --no-loadscope-reorder --durations=15
