@@ -8,7 +8,8 @@ from typing import get_args
 import pytest
 
 from memberflow.payloads.outcomes import OutcomeKind
-from support.checks.outcome_contract import Contract, documented_exit_codes, documented_rows
+from support.checks.json_fields import REFERENCE
+from support.checks.outcome_contract import Contract, documented_exit_codes
 from support.harness.core import eventually
 
 
@@ -147,5 +148,4 @@ def test_exit_codes_without_a_quorum_are_documented(harness):
     }
     for name, command in commands.items():
         result = command.wait()
-        [meaning] = documented_rows("## Exit codes")[str(result.code)]
-        assert f"`{name}`" in meaning, result
+        assert f"\n| `{name}` | {result.code} | " in REFERENCE.read_text(), result

@@ -15,8 +15,8 @@ from support.harness.core import Cluster, CommandResult
 def documented_rows(heading: str) -> dict[str, list[str]]:
     """Return the other cells of each table row under a heading, by each of the values in its first cell."""
     section = REFERENCE.read_text().partition(f"\n{heading}\n")[2].partition("\n## ")[0]
-    rows = re.findall(r"^\| (\[?`.+?|\d+) \| (.+) \|$", section, re.MULTILINE)
-    return {key: rest.split(" | ") for first, rest in rows for key in re.findall(r"`(.+?)`", first) or [first]}
+    rows = re.findall(r"^\| (\[?`.+?) \| (.+) \|$", section, re.MULTILINE)
+    return {key: rest.split(" | ") for first, rest in rows for key in re.findall(r"`(.+?)`", first)}
 
 
 def documented_exit_codes() -> dict[str, set[int]]:
