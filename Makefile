@@ -65,7 +65,7 @@ test-deploy: $(UV)
 	@$(FETCH)
 	export CI=true; $(PYTEST) tests/deploy
 
-# Check the rules against every small cluster with up to FAULTS simultaneous faults, and every way of losing evidence.
+# Check the rules against every small cluster with up to FAULTS simultaneous faults, including lost evidence.
 FAULTS ?= 3
 model-check: $(UV)
 	@PYTHONPATH=tests $(RUN) python -m tools.model_check --faults $(FAULTS)

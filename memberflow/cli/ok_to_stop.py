@@ -39,7 +39,7 @@ if TYPE_CHECKING:
 @app.command(
     rich_help_panel=INSPECT,
     epilog=examples(
-        "memberflow ok-to-stop prod etcd-2 && systemctl reboot",
+        "memberflow ok-to-stop prod etcd-2 && systemctl stop etcd",
         "memberflow ok-to-stop prod etcd-2 etcd-5 --timeout 10m",
     ),
 )

@@ -1,4 +1,4 @@
-# Restarts etcd on one host at a time, and only while the cluster keeps its quorum without that host.
+# Restarts etcd on one host at a time, and only if `memberflow ok-to-stop` allows it.
 #
 # It uses `member_cluster`, `member_name`, `member_service` and `member_runner` as the role does, and these variables:
 #   member_stop_timeout       How long to wait until a host may be stopped, and for the final check (default: 10m).
