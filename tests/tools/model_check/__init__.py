@@ -1,1 +1,1 @@
-"""The model check: every small cluster, also with lost evidence. docs/design.md explains it."""
+"""The model check: every small cluster, with and without lost evidence. docs/design.md explains it."""
