@@ -180,4 +180,5 @@ def test_one_function_words_the_advice_to_stop_a_voter():
     for_voters = {("stop_advice.py", "stop etcd"), ("quorum_loss.py", "stop etcd"), ("cluster.py", "stop the half")}
     for_unfit_learners = {("new_member.py", "stop etcd"), ("outcome.py", "stop etcd")}  # no quorum depends on them
     for_separate_clusters = {("identity.py", "stop etcd")}  # they are not members of the cluster that is kept
-    assert found == for_voters | for_unfit_learners | for_separate_clusters
+    in_help = {("ok_to_stop.py", "stop etcd")}  # the example stops etcd only if ok-to-stop allows it
+    assert found == for_voters | for_unfit_learners | for_separate_clusters | in_help
