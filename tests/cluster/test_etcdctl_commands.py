@@ -16,7 +16,13 @@ from support.repository import ROOT
 # A command in a code span, at the start of a line or in `$(...)`. One that `kubectl exec` runs has the pod's variables.
 COMMAND = re.compile(r"(?:`|^ *|\$\()((?:ETCDCTL_\w+=\S+ )*etcdctl [-a-z][^`|\n]*)", re.MULTILINE)
 # These only name a subcommand, and are not meant to be run.
-MENTIONS = {"etcdctl member add", "etcdctl member update", "etcdctl move-leader", "etcdctl make-mirror"}
+MENTIONS = {
+    "etcdctl member add",
+    "etcdctl member update",
+    "etcdctl move-leader",
+    "etcdctl make-mirror",
+    "etcdctl snapshot save",
+}
 # These do not apply to the test's cluster. etcd's refusal shows that etcdctl has sent the request.
 REFUSED_BY_ETCD = ("member add", "member promote", "member remove", "downgrade enable")
 
