@@ -9,6 +9,7 @@ import subprocess
 import pytest
 
 from memberflow.membership.diagnosis.wording import save_snapshot_command
+from memberflow.membership.rules.identity import SEPARATE_CLUSTERS_HINT
 from support.harness.etcd_tools import etcdctl_shell
 from support.harness.secure_cluster import PASSWORD, SecureCluster
 from support.repository import ROOT
@@ -16,13 +17,7 @@ from support.repository import ROOT
 # A command in a code span, at the start of a line or in `$(...)`. One that `kubectl exec` runs has the pod's variables.
 COMMAND = re.compile(r"(?:`|^ *|\$\()((?:ETCDCTL_\w+=\S+ )*etcdctl [-a-z][^`|\n]*)", re.MULTILINE)
 # These only name a subcommand, and are not meant to be run.
-MENTIONS = {
-    "etcdctl member add",
-    "etcdctl member update",
-    "etcdctl move-leader",
-    "etcdctl make-mirror",
-    "etcdctl snapshot save",
-}
+MENTIONS = {"etcdctl member add", "etcdctl member update", "etcdctl move-leader", "etcdctl make-mirror"}
 # These do not apply to the test's cluster. etcd's refusal shows that etcdctl has sent the request.
 REFUSED_BY_ETCD = ("member add", "member promote", "member remove", "downgrade enable")
 
@@ -40,6 +35,7 @@ def printed_commands():
     texts = [path.read_text(errors="ignore") for path in pages if path.is_file()]
     for package in ("memberflow", "activities", "workflows"):
         texts += [text for path in (ROOT / package).rglob("*.py") for text in strings(path)]
+    texts.remove(repr(SEPARATE_CLUSTERS_HINT))  # it only names the subcommand; the runbook has the complete command
     texts.append(save_snapshot_command((), "FILE"))
     return sorted({command.strip() for text in texts for command in COMMAND.findall(text)} - MENTIONS)
 
