@@ -12,7 +12,8 @@ from memberflow.etcd.stubs import rpc_pb2
 from memberflow.membership.reasons.errors import WrongCluster
 from support.harness.command import eventually
 
-CLUSTER_ID, MEMBER_ID = 0xCDF818194E3A8C32, 0x8E9E05C52164694D
+CLUSTER_ID = 0xCDF818194E3A8C32
+MEMBER_ID = 0x8E9E05C52164694D
 
 
 @pytest.fixture
