@@ -19,7 +19,7 @@ from memberflow.client import follow
 from memberflow.client.error_conversion import to_command_error
 from memberflow.client.errors import FAILED, UNAVAILABLE, USAGE, CommandError
 from memberflow.local.processes import free_port
-from memberflow.payloads.ids import apply_id
+from memberflow.payloads.ids import apply_id, change_id
 from memberflow.settings import quiet_runtime
 from support.harness.core import eventually
 from support.harness.dev_server import DevServer
@@ -235,12 +235,27 @@ def test_recently_killed_worker_is_reported_promptly(dedicated):
     assert "the cancellation stays pending" in message["cancel"]
     env_result = dedicated.run("env", dedicated.cluster, new.name, "--json")
     assert env_result.code == 3, env_result
-    assert "no worker responded to the member env query" in error_of(env_result), env_result
+    assert "no worker responded to the progress query" in error_of(env_result), env_result
     dedicated.start()
     result = dedicated.run("watch", dedicated.cluster, cancelled, "--json")
     assert result.code == 1, result
     assert result.json["outcome"] == "cancelled", result
     assert result.json["reason"] == "cancelled by dora"
+    assert dedicated.run("cancel", dedicated.cluster, new.name).code == 0
+
+
+def test_env_succeeds_at_its_first_try_after_a_worker_restart(dedicated):
+    """Temporal keeps a query for the worker that has cached the join, if that worker has polled within seconds."""
+    new = dedicated.join_until_added()
+    first_worker = dedicated.worker
+    try:
+        dedicated.start()  # before the kill, so that a slow start does not use up those seconds
+        assert dedicated.harness.view(change_id(dedicated.cluster, "join", new.name))["stage"] == "sync"
+    finally:
+        first_worker.kill()
+    result = dedicated.run("env", dedicated.cluster, new.name, "--operation", "join", "--json")
+    assert result.code == 0, result
+    assert result.json["ETCD_NAME"] == new.name, result
     assert dedicated.run("cancel", dedicated.cluster, new.name).code == 0
 
 
