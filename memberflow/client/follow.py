@@ -57,7 +57,8 @@ async def follow(
                 if status.view or status.end:
                     last_worker_response = last_server_response
                 worker_silence = last_server_response - last_worker_response
-                status = replace(status, worker_unresponsive=worker_silence > _OUTAGE_REPORT_DELAY)
+                is_unresponsive = worker_silence > _OUTAGE_REPORT_DELAY
+                status = replace(status, worker_unresponsive=is_unresponsive, worker_silence=worker_silence)
                 yield status
                 if status.end:
                     return

@@ -27,6 +27,8 @@ from support.harness.relay import Fault
 
 # Seconds within which a missing dependency must be reported, including interpreter startup.
 FAIL_FAST_TIMEOUT = 25
+# `cancel` keeps waiting for this many seconds after it has reported that no worker is responding.
+CANCEL_EXTRA_WAIT = 10
 
 JOIN_ARGS = ("n", "--peer-url", "http://127.0.0.1:1")
 
@@ -224,7 +226,7 @@ def test_recently_killed_worker_is_reported_promptly(dedicated):
         }.items()
     }
     results = {name: command.wait(60) for name, command in commands.items()}
-    assert time.monotonic() - started_at < 2 * FAIL_FAST_TIMEOUT
+    assert time.monotonic() - started_at < 2 * FAIL_FAST_TIMEOUT + CANCEL_EXTRA_WAIT
     assert {result.code for result in results.values()} == {3}, [str(result) for result in results.values()]
     levels = {check["check"]: check["level"] for check in results.pop("doctor").json["checks"]}
     assert levels["workers"] == "ok"
@@ -322,7 +324,7 @@ def test_cancel_without_any_worker_fails_fast(harness):
     harness.temporal("workflow", "start", *args, "--input", request)
     started_at = time.monotonic()
     result = harness.run("cancel", "prod", "lonely", "--json", env=env)
-    assert time.monotonic() - started_at < FAIL_FAST_TIMEOUT
+    assert time.monotonic() - started_at < FAIL_FAST_TIMEOUT + CANCEL_EXTRA_WAIT
     assert result.code == 3, result
     assert "the cancellation stays pending" in error_of(result), result
     harness.terminate(workflow_id)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from unittest.mock import AsyncMock, Mock
 
 import pytest
@@ -13,9 +14,10 @@ from temporalio.api.workflow.v1 import WorkflowExecutionInfo
 from temporalio.service import RPCError, RPCStatusCode
 
 from memberflow.cli import dry_run, session
+from memberflow.cli.cancel import _cancel
 from memberflow.cli.env import _env
 from memberflow.cli.member_env import MemberEnvWriter
-from memberflow.client import change_status, changes, new_member, start
+from memberflow.client import change_status, changes, control, follow, new_member, start
 from memberflow.client.errors import DONE, FAILED, STILL_RUNNING, UNAVAILABLE, CommandError
 from memberflow.client.runs import Run
 from memberflow.exec.temporal import Temporal
@@ -149,3 +151,20 @@ async def test_exec_does_not_wait_for_a_view(client, monkeypatch):
     monkeypatch.setattr(Temporal, "_read_request", AsyncMock(return_value=REQUEST))
     change = await Temporal().read_open_change("prod", "etcd-4", None)
     assert change.member_id == ""
+
+
+async def test_cancel_reports_an_unresponsive_worker_after_5s_and_gives_up_after_15s(client, monkeypatch, capsys):
+    client.add("join", ADDED, NEVER)
+    output_by_second = []
+
+    async def sleep_one_second(*_args, **_kwargs):
+        output_by_second.append(capsys.readouterr().err)
+
+    monkeypatch.setattr(control, "cancel", AsyncMock())
+    monkeypatch.setattr(follow._CloseWatcher, "sleep", sleep_one_second)
+    with monkeypatch.context() as clock:
+        clock.setattr(asyncio.get_running_loop(), "time", lambda: len(output_by_second))
+        with pytest.raises(CommandError, match="the cancellation stays pending"):
+            await _cancel("prod", "etcd-4", "join", "alice")
+    assert len(output_by_second) == 16
+    assert [second for second, text in enumerate(output_by_second) if "no worker is responding" in text] == [6]
