@@ -12,7 +12,7 @@ from machine import Machine
 
 from memberflow.cli.cluster_entry import ClusterEntry
 from memberflow.client.errors import CommandError
-from memberflow.local.etcd_cluster import LocalMember, kill_all
+from memberflow.local.etcd_cluster import LocalMember, bootstrap, kill_all
 from memberflow.local.etcd_detection import DetectedEtcd
 from memberflow.local.processes import free_port
 from support.harness.core import dead_follower
@@ -155,6 +155,24 @@ def test_separate_clusters_with_default_ids_are_refused(machine, etcd_binary, tm
     assert message in result.stderr, result
     assert hint in result.stderr, result
     assert not machine.file.exists()
+
+
+def test_setup_behind_a_shared_client_url_suggests_the_endpoints_option(machine, etcd_binary, tmp_path, request):
+    """The new entry has been removed, so there is nothing to edit in the clusters file."""
+    members = [LocalMember(name, etcd_binary, tmp_path / name) for name in ("m1", "m2", "m3")]
+    request.addfinalizer(lambda: kill_all(members))
+    shared_url = f"http://127.0.0.1:{free_port()}"
+    members[0].flags = (f"--listen-client-urls={members[0].client_url},{shared_url}",)
+    for member in members:
+        member.advertised = shared_url
+    bootstrap(members, "shared-url")
+    machine.env = {name: value for name, value in machine.env.items() if not name.startswith("ETCDCTL_")}
+    result = machine.run("setup", "prod", "--endpoints", shared_url, "--json")
+    assert result.json["reason_code"] == "SharedClientURL", result
+    assert "own client URL with --endpoints, and the TLS options" in result.json["hint"], result
+    assert not machine.file.exists()
+    result = machine.run("setup", "prod", "--endpoints", ",".join(member.client_url for member in members))
+    assert result.code == 0, result
 
 
 def test_unreachable_existing_entry_suggests_etcdctl_endpoints(machine, cluster):
