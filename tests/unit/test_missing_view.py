@@ -18,12 +18,14 @@ from memberflow.cli.cancel import _cancel
 from memberflow.cli.env import _env
 from memberflow.cli.member_env import MemberEnvWriter
 from memberflow.client import change_status, changes, control, follow, new_member, start
+from memberflow.client.change_status import PendingWait
 from memberflow.client.errors import DONE, FAILED, STILL_RUNNING, UNAVAILABLE, CommandError
 from memberflow.client.runs import Run
 from memberflow.exec.temporal import Temporal
 from memberflow.membership.model.member_env import build_member_env
 from memberflow.membership.reasons.codes import Code
 from memberflow.membership.reasons.failures import Failure
+from memberflow.membership.reasons.reason import Reason
 from memberflow.payloads.ids import WORKFLOW_TYPES, change_id
 from memberflow.payloads.requests import ReplaceRequest
 from memberflow.payloads.views import ChangeView
@@ -127,6 +129,14 @@ async def test_command_reports_a_missing_view_as_a_missing_worker(client, comman
         await command(client)
     assert caught.value.exit_code == UNAVAILABLE
     assert caught.value.reason_code == Failure.NO_WORKER
+
+
+async def test_env_of_queued_join_succeeds_while_its_wait_for_the_lock_is_retried(client, monkeypatch):
+    """A worker that shuts down gracefully fails the activity, whose retry is then reported instead of the queue."""
+    retry = Reason("retrying a failed status check", code=Code.STATUS_CHECK_FAILING)
+    monkeypatch.setattr(change_status, "read_pending_wait", AsyncMock(return_value=PendingWait(None, retry)))
+    client.add("replace", ADDED, AFTER_RESTART)
+    await env_of_queued_join(client)
 
 
 @pytest.mark.parametrize(("state", "exit_code"), [("is_half_paused", STILL_RUNNING), ("cancel_requested", FAILED)])
