@@ -147,6 +147,13 @@ async def test_env_reports_a_pause_or_a_cancellation_without_a_view(client, stat
     assert caught.value.exit_code == exit_code
 
 
+async def test_paused_change_does_not_wait_for_a_view(client):
+    """Temporal rejects a query to a paused run at once, but not to one that it still reports as running."""
+    handle = client.add("replace", ADDED, AFTER_RESTART, is_half_paused=True)
+    status = await change_status.require_change_status(client, handle)
+    assert status.view is None
+
+
 async def test_env_file_writer_does_not_wait_for_a_view(client):
     client.add("replace", ADDED, AFTER_RESTART)
     join = client.add("join", QUEUED, delay=0)
