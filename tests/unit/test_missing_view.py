@@ -131,6 +131,13 @@ async def test_command_reports_a_missing_view_as_a_missing_worker(client, comman
     assert caught.value.reason_code == Failure.NO_WORKER
 
 
+async def test_member_env_query_reports_a_missing_worker(client):
+    status = await change_status.read_change_status(client, client.add("join", ADDED, NEVER))
+    with pytest.raises(CommandError, match="no worker responded to the member env query") as caught:
+        await change_status.read_member_env(client, status)
+    assert caught.value.exit_code == UNAVAILABLE
+
+
 async def test_env_of_queued_join_succeeds_while_its_wait_for_the_lock_is_retried(client, monkeypatch):
     """A worker that shuts down gracefully fails the activity, whose retry is then reported instead of the queue."""
     retry = Reason("retrying a failed status check", code=Code.STATUS_CHECK_FAILING)
