@@ -16,7 +16,7 @@ from memberflow.client.errors import UNAVAILABLE, CommandError
 from memberflow.client.runs import Handle
 from memberflow.client.temporal_errors import describe_outage, is_access_denied, is_namespace_not_found
 
-# Seconds without a response before Temporal or the workers are reported as unresponsive.
+# Seconds without a response before Temporal is reported as unresponsive.
 _OUTAGE_REPORT_DELAY = 5.0
 # Seconds without a response from Temporal before following fails.
 _OUTAGE_TIMEOUT = 60.0
@@ -56,9 +56,7 @@ async def follow(
                 last_server_response = now()
                 if status.view or status.end:
                     last_worker_response = last_server_response
-                worker_silence = last_server_response - last_worker_response
-                is_unresponsive = worker_silence > _OUTAGE_REPORT_DELAY
-                status = replace(status, worker_unresponsive=is_unresponsive, worker_silence=worker_silence)
+                status = replace(status, worker_silence=last_server_response - last_worker_response)
                 yield status
                 if status.end:
                     return
