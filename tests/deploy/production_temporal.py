@@ -18,6 +18,7 @@ from pathlib import Path
 from provisioning import run
 
 from memberflow.local.processes import ChildProcess, clean_environment
+from memberflow.local.programs import cache_lock
 from memberflow.settings import cache_dir
 from support.harness.command import eventually
 from support.harness.dev_server import temporal_cli
@@ -42,12 +43,16 @@ def release() -> Path:
     The build takes several minutes on two cores.
     """
     archive = cache_dir() / f"temporal-{VERSION}.tar.gz"
-    if archive.exists():
-        return archive
+    with cache_lock("temporal-server", print):  # test files run in parallel
+        if not archive.exists():
+            _build_release(archive)
+    return archive
+
+
+def _build_release(archive: Path) -> None:
     env = dict(os.environ)
     module = json.loads(run("go", "mod", "download", "-json", f"go.temporal.io/server@v{VERSION}", env=env).stdout)
     assert module["Sum"] == SUM
-    archive.parent.mkdir(parents=True, exist_ok=True)
     with tempfile.TemporaryDirectory(dir=archive.parent) as folder:
         with tarfile.open(f"{folder}/archive", "w:gz") as tar:
             for name, package in PROGRAMS.items():
@@ -56,7 +61,6 @@ def release() -> Path:
                 assert built.code == 0, built
                 tar.add(f"{folder}/{name}", name)
         Path(f"{folder}/archive").replace(archive)
-    return archive
 
 
 def _is_listening(host: str, port: int) -> bool:
