@@ -148,8 +148,8 @@ def test_separate_clusters_with_default_ids_are_refused(machine, etcd_binary, tm
         f"{first.name} at {first.client_url}, {second.name} at {second.client_url}"
     )
     hint = (
-        "Next: if this persists, back up each with `etcdctl snapshot save`, and compare their keys. "
-        "Choose the one whose data you need, and stop etcd on the others"
+        "Next: if this persists, back up each with `ETCDCTL_ENDPOINTS=URL etcdctl snapshot save FILE`, "
+        "and compare their keys. Choose the one whose data you need, and stop and disable etcd on the others"
     )
     assert result.code == 1, result
     assert message in result.stderr, result

@@ -9,7 +9,6 @@ import subprocess
 import pytest
 
 from memberflow.membership.diagnosis.wording import save_snapshot_command
-from memberflow.membership.rules.identity import SEPARATE_CLUSTERS_HINT
 from support.harness.etcd_tools import etcdctl_shell
 from support.harness.secure_cluster import PASSWORD, SecureCluster
 from support.repository import ROOT
@@ -35,7 +34,6 @@ def printed_commands():
     texts = [path.read_text(errors="ignore") for path in pages if path.is_file()]
     for package in ("memberflow", "activities", "workflows"):
         texts += [text for path in (ROOT / package).rglob("*.py") for text in strings(path)]
-    texts.remove(repr(SEPARATE_CLUSTERS_HINT))  # it only names the subcommand; the runbook has the complete command
     texts.append(save_snapshot_command((), "FILE"))
     return sorted({command.strip() for text in texts for command in COMMAND.findall(text)} - MENTIONS)
 

@@ -169,7 +169,7 @@ def test_force_is_offered_only_if_the_forced_change_is_not_refused(shape):
 
 def test_one_function_words_the_advice_to_stop_a_voter():
     """The recovery from a lost quorum or a split cluster is the exception: there is no quorum to keep."""
-    advice = re.compile(r"\b[Ss]top (etcd|the (old|half|member|voter|leader))|has been stopped")
+    advice = re.compile(r"\b[Ss]top (and disable )?(etcd|the (old|half|member|voter|leader))|has been stopped")
     sources = [path for name in ("memberflow", "activities", "workflows") for path in (ROOT / name).rglob("*.py")]
     found = set()
     for path in sources:
@@ -177,8 +177,9 @@ def test_one_function_words_the_advice_to_stop_a_voter():
         docstrings = {node.value for node in nodes if isinstance(node, ast.Expr)}
         texts = [str(node.value) for node in nodes if isinstance(node, ast.Constant) and node not in docstrings]
         found |= {(path.name, match[0]) for text in texts for match in advice.finditer(text)}
-    for_voters = {("stop_advice.py", "stop etcd"), ("quorum_loss.py", "stop etcd"), ("cluster.py", "stop the half")}
+    for_voters = {("stop_advice.py", "stop etcd"), ("quorum_loss.py", "stop etcd")}
     for_unfit_learners = {("new_member.py", "stop etcd"), ("outcome.py", "stop etcd")}  # no quorum depends on them
-    for_separate_clusters = {("identity.py", "stop etcd")}  # they are not members of the cluster that is kept
+    # These are not members of the cluster that is kept, and must not return after a reboot.
+    for_separate_clusters = {("identity.py", "stop and disable etcd"), ("cluster.py", "stop and disable etcd")}
     in_help = {("ok_to_stop.py", "stop etcd")}  # the example stops etcd only if ok-to-stop allows it
     assert found == for_voters | for_unfit_learners | for_separate_clusters | in_help

@@ -21,6 +21,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterable, Mapping
 
+from memberflow.membership.diagnosis.wording import save_snapshot_command
 from memberflow.membership.hex_ids import format_cluster_id_setting
 from memberflow.membership.model.status import ClusterStatus, Member
 from memberflow.membership.model.verdicts import Refuse
@@ -38,8 +39,8 @@ SHARED_ID_HINT = (
 )
 #: An outcome stores this hint, and may be read long after the conflict has ended.
 SEPARATE_CLUSTERS_HINT = (
-    "if this persists, back up each with `etcdctl snapshot save`, and compare their keys. "
-    "Choose the one whose data you need, and stop etcd on the others"
+    f"if this persists, back up each with `{save_snapshot_command((), 'FILE')}`, and compare their keys. "
+    "Choose the one whose data you need, and stop and disable etcd on the others"
 )
 
 
