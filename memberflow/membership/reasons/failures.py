@@ -81,8 +81,7 @@ class Failure(StrEnum):
     #: The endpoints belong to a different etcd cluster than expected, or to separate clusters with the same cluster
     #: and member ID.
     WRONG_CLUSTER = "WrongCluster"
-    #: No worker ran the status check in time. This affects only read-only commands such as `memberflow status`; a
-    #: change waits until a worker is available.
+    #: No worker responded in time. A change that has already started waits until a worker is available.
     NO_WORKER = "NoWorker"
 
     # ---- Failed after the change had started ----
