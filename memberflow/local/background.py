@@ -7,6 +7,7 @@ down for idleness while a command is connected.
 
 from __future__ import annotations
 
+import errno
 import fcntl
 import json
 import os
@@ -152,8 +153,11 @@ def check_state_directory(directory: Path) -> None:
         with TemporaryFile(dir=directory) as file:
             file.write(bytes(_MIN_FREE_BYTES))
     except OSError as error:
-        remedy = "make yourself its owner" if isinstance(error, PermissionError) else "free up disk space"
-        hint = f"{remedy}, or set XDG_STATE_HOME to another directory (open changes stay in this one)"
+        hint = "set XDG_STATE_HOME to another directory (open changes stay in this one)"
+        if isinstance(error, PermissionError):
+            hint = f"make yourself its owner, or {hint}"
+        elif error.errno in (errno.ENOSPC, errno.EDQUOT):
+            hint = f"free up disk space, or {hint}"
         raise CommandError(USAGE, f"cannot write to {directory}: {error.strerror}", hint) from error
 
 
