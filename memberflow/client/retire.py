@@ -127,7 +127,8 @@ class Retirement:
         self._removal = None
         try:
             with suppress(TimeoutError, WorkflowFailureError):
-                await asyncio.wait_for(removal.result(), _REMOVAL_TIMEOUT)
+                async with asyncio.timeout(_REMOVAL_TIMEOUT):
+                    await removal.result()
             status = await read_change_status(client, removal)
         except RPCError as error:
             if error.status.name != "NOT_FOUND":  # the next attempt may be able to read it
