@@ -35,6 +35,8 @@ def run_command() -> None:
         code = _print_usage_error(error)
     except SystemExit as error:
         code = error.code if isinstance(error.code, int) else FAILED
+        if isinstance(error.__context__, BrokenPipeError):  # Typer catches this error, and exits with 1
+            code = INTERRUPTED
     except Exception as error:  # noqa: BLE001  (a crash during interpreter shutdown would mask the exit code)
         code = print_failure(to_command_error(error))
     exit_immediately(code)

@@ -20,6 +20,7 @@ from memberflow.cli.session import connect_with_worker, print_workflow_link
 from memberflow.cli.terminal import (
     MAX_WAIT_WIDTH,
     format_seconds,
+    ignore_closed_pipe,
     pluralize,
     print_hint,
     print_stderr,
@@ -251,11 +252,15 @@ def print_outcome(outcome: Outcome, code: int, headline: str | None = None, *, o
     """
     Print an outcome and return `code`. Unless `code` is DONE, the text goes to stderr, in every output format.
 
-    `headline` replaces the outcome's own first line. Warnings in `omit` are left out of text output.
+    `headline` replaces the outcome's own first line. Warnings in `omit` are left out of text output. A closed pipe does
+    not change the exit code, which is then the only report of the outcome.
     """
-    is_printed = print_structured(outcome_to_json(outcome), names=[outcome.workflow_id])
+    is_printed = False
+    with ignore_closed_pipe():
+        is_printed = print_structured(outcome_to_json(outcome), names=[outcome.workflow_id])
     if code != DONE or not is_printed:
-        _print_outcome_text(outcome, code, headline, omit)
+        with ignore_closed_pipe():
+            _print_outcome_text(outcome, code, headline, omit)
     return code
 
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from memberflow.client.errors import FAILED, USAGE, CommandError
+from memberflow.client.errors import FAILED, INTERRUPTED, USAGE, CommandError
 from memberflow.membership.reasons.errors import MemberflowError
 
 
@@ -20,8 +20,8 @@ def to_command_error(error: Exception) -> CommandError:
             from memberflow.settings import read_settings
 
             return diagnose(error, read_settings())
-        case BrokenPipeError():
-            return CommandError(FAILED)
+        case BrokenPipeError():  # the reader has closed the output, as `head` does. A change continues regardless.
+            return CommandError(INTERRUPTED)
         case OSError():
             return CommandError(FAILED, str(error))
     import traceback
