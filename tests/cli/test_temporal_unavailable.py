@@ -261,6 +261,20 @@ def test_env_succeeds_at_its_first_try_after_a_worker_restart(dedicated):
     assert dedicated.run("cancel", dedicated.cluster, new.name).code == 0
 
 
+def test_watch_keeps_its_timeout_while_temporal_turns_queries_away(harness):
+    """Without a worker, Temporal responds this way while another command's query is waiting, and the SDK retries."""
+    cluster = harness.cluster()
+    new = cluster.new_member()
+    assert harness.run("join", cluster.name, new.name, "--peer-url", new.peer_url, "--until", "added").code == 0
+    with rejecting_proxy(harness.server.address, QueryWorkflow=grpc.StatusCode.RESOURCE_EXHAUSTED) as (address, _):
+        env = {**harness.env, "TEMPORAL_ADDRESS": address}
+        started_at = time.monotonic()
+        result = harness.run("watch", cluster.name, new.name, "--timeout", "1s", env=env)
+        assert time.monotonic() - started_at < 12
+    assert result.code == 4, result
+    assert harness.run("cancel", cluster.name, new.name).code == 0
+
+
 def test_pending_cancellation_invalidates_member_env(dedicated):
     """Neither `env` nor an attaching join provides it, and the next worker rolls the join back."""
     new = dedicated.join_until_added()
