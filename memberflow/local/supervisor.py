@@ -87,7 +87,11 @@ class Supervisor:
         self.last_activity = time.monotonic()
 
     async def run(self) -> CommandError:
-        """Run until a stop request, a fatal process error or the idle timeout. Shut down, and return the reason."""
+        """
+        Run until a stop request, a fatal process error or the idle timeout. Shut down, and return the reason.
+
+        If a supervising task raises an exception, shut down in the same way, and then raise it.
+        """
         asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, self.stopped.set)
         self._start("worker")
         self.netns_prefix = _netns_prefix()
@@ -102,13 +106,18 @@ class Supervisor:
         )
         done, _ = await asyncio.wait([*map(asyncio.create_task, exit_conditions)], return_when=asyncio.FIRST_COMPLETED)
         server.close()
-        reason = done.pop().result()
+        task = done.pop()
+        if error := task.exception():
+            message = f"the local Temporal dev server and worker stopped after an error: {error}"
+            reason = CommandError(UNAVAILABLE, message, RETRY_HINT)
+        else:
+            reason = task.result()
         for client in self.clients:
             client.write(json.dumps([reason.exit_code, reason.message, reason.hint]).encode())
         for process in self.processes.values():  # the worker first, so that it can report a mutation in flight
             _terminate(process)
         os.close(self.lock)  # release the lock before clients see their connections close
-        return reason
+        return task.result()  # an exception reaches the log only now, because the disk may be full
 
     async def _serve(self, reader: asyncio.StreamReader, client: asyncio.StreamWriter) -> None:
         self.clients.add(client)

@@ -233,6 +233,21 @@ def test_shutdown_with_connected_command_logs_no_traceback(machine):
     assert "Traceback" not in log, log
 
 
+def test_supervisor_error_stops_the_dev_server_and_reaches_the_command(machine):
+    """The worker cannot be restarted without the log. The next command starts a new dev server."""
+    machine.write_clusters_file()
+    up = machine.command("up")
+    eventually(lambda: "Temporal UI" in up.stderr_so_far(), "the dev server to start")
+    log = machine.directory / "up.log"
+    log.unlink()
+    os.kill(machine.processes()["worker"], signal.SIGKILL)
+    result = up.wait(60)
+    assert result.code == 3, result
+    assert f"No such file or directory: '{log}'" in result.stderr, result
+    eventually(lambda: not machine.is_locked(), "all processes to exit")
+    assert machine.run("changes", "prod").code == 0
+
+
 # ---- The database ----
 
 
