@@ -70,7 +70,7 @@ def test_join_lifecycle_and_refused_removals(harness, run_on_terminal, tmp_path)
     assert text.startswith(headline), text
     file = tmp_path / "join.env"
     code, text = run_on_terminal("join", name, new.name, *url, "--until", "added", "--env-file", str(file))
-    added = rf"Added {new.name} to {name} as a learner \([\d.]+s\)\. Next: start etcd"
+    added = rf"Added {new.name} to {name} as a learner \([\d.]+s\)\. Next: enable and start etcd"
     assert code == 0, text
     assert re.match(added, text), text
     text = run_on_terminal("status", name)[1]

@@ -140,7 +140,7 @@ def test_python_example_reports_a_join_a_refusal_and_a_termination(harness, tmp_
     assert "did not succeed: PeerURLConflict" in output, output
     assert not env_file.exists(), output
     joining = start(new.name, new.peer_url)
-    assert "Start etcd" in joining.stdout.readline()
+    assert "Enable and start etcd" in joining.stdout.readline()
     terminated = start(queued.name, queued.peer_url)
     eventually(lambda: Code.QUEUED in harness.wait_codes(cluster.workflow_id(queued)), "the second join to queue")
     harness.terminate(cluster.workflow_id(queued))
