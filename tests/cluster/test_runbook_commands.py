@@ -57,7 +57,7 @@ class Scenario:
 
 
 class FakeSystemctl:
-    """A `systemctl` script that controls one etcd member as if it were a unit."""
+    """A `systemctl` script that controls one etcd member as if it were a unit, and a `journalctl` for its log."""
 
     def __init__(self, member: LocalMember, directory: Path) -> None:
         self._pid, environment, log = directory / "pid", directory / "environment", directory / "log"
@@ -74,15 +74,19 @@ class FakeSystemctl:
             stop)
               kill "$(cat {self._pid})"
               while grep -qs '^State:.[RSD]' "/proc/$(cat {self._pid})/status"; do sleep 0.1; done;;
+            show) cat {self._pid};;
             restart)
               "$0" stop
               env ETCD_NAME={member.name} $(cat {environment}) setsid {shlex.join(member.command)} >{log} 2>&1 &
               echo $! >{self._pid}
-              until {health_check}; do sleep 0.1; done;;
+              until {health_check} >&2; do sleep 0.1; done;;
             esac
             """
         )
         program.chmod(0o755)
+        journalctl = directory / "journalctl"
+        journalctl.write_text(f'#!/bin/sh\ntest "$1" = "_SYSTEMD_INVOCATION_ID=$(cat {self._pid})" && cat {log}\n')
+        journalctl.chmod(0o755)
 
     def kill(self) -> None:
         os.kill(int(self._pid.read_text()), signal.SIGKILL)
@@ -243,7 +247,7 @@ def test_cluster_recovers_from_last_surviving_voter(harness, tmp_path, has_passw
         assert re.search(f"save the copy on {survivor.name} now .* copy its data directory", status.stderr), status
 
     procedure = PAGE.partition("\n### Recover from the last surviving voter\n")[2].partition("\n#")[0]
-    snapshot, copy, *restarts = re.findall(r"^ *```sh\n(.*?)^ *```", procedure, re.MULTILINE | re.DOTALL)
+    snapshot, copy, force, unset = re.findall(r"^ *```sh\n(.*?)^ *```", procedure, re.MULTILINE | re.DOTALL)
     [metric] = re.findall(r"`(etcd_\w+)`", procedure)
     assert run(f"curl --silent https://10.0.0.11:2379/metrics | grep '^{metric} [1-9]'") == 0
     cluster.cleanups.append(FakeSystemctl(survivor, tmp_path).kill)
@@ -254,8 +258,9 @@ def test_cluster_recovers_from_last_surviving_voter(harness, tmp_path, has_passw
     backups = list(tmp_path.glob("etcd-backup*/member/snap/db" if has_password else "etcd.db"))
     assert len(backups) == (2 if has_password else 1)
     assert all(b"kept" in backup.read_bytes() for backup in backups)
-    for restart in restarts:
-        assert run(restart) == 0
+    assert run(force) == 0
+    assert run(f"exec >printed\n{unset}") == 0
+    assert (tmp_path / "printed").read_text() == '"force-new-cluster":false\n'
 
     assert harness.run("status", cluster.name).stdout.startswith(f"Cluster {cluster.name}: 1/1 voters healthy")
     join = cluster.join(new)
