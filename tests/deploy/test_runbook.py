@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import re
+import shutil
 
 import pytest
 from provisioning import code_blocks
@@ -86,6 +87,23 @@ def test_restore_rejects_a_damaged_snapshot_and_is_safe_to_repeat(host, harness)
     repeated = paste(RESTORE, host, data_dir)
     assert repeated.code != 0, repeated
     assert contents(member) == before
+
+
+@pytest.mark.timeout(TIMEOUT)
+def test_members_database_is_restored_without_the_hash_check(host, harness):
+    cluster = harness.cluster(1, stable=False)
+    [member] = cluster.members
+    etcdctl = (tool("etcdctl"), f"--endpoints={member.client_url}")
+    assert host.run(*etcdctl, "put", "key", "saved").code == 0
+    member.stop()
+    data_dir = member.directory / "data"
+    assert paste(MOVE_ASIDE, host, data_dir).code == 0
+    shutil.copy(data_dir / "member.before-restore" / "snap" / "db", host.directory / "etcd.db")
+    assert paste(RESTORE, host, data_dir).code != 0
+    restored = paste(RESTORE.replace("etcd.db", "etcd.db --skip-hash-check"), host, data_dir)
+    assert restored.code == 0, restored
+    cluster.revive(member)
+    assert host.run(*etcdctl, "get", "key").stdout.split() == ["key", "saved"]
 
 
 def test_moving_data_aside_keeps_every_earlier_copy(host):
