@@ -180,6 +180,6 @@ def test_one_function_words_the_advice_to_stop_a_voter():
     for_voters = {("stop_advice.py", "stop etcd"), ("quorum_loss.py", "stop etcd")}
     for_unfit_learners = {("new_member.py", "stop etcd"), ("outcome.py", "stop etcd")}  # no quorum depends on them
     # These are not members of the cluster that is kept, and must not return after a reboot.
-    for_separate_clusters = {("identity.py", "stop and disable etcd"), ("cluster.py", "stop and disable etcd")}
+    for_separate_clusters = {(name, "stop and disable etcd") for name in ("identity.py", "cluster.py", "prediction.py")}
     in_help = {("ok_to_stop.py", "stop etcd")}  # the example stops etcd only if ok-to-stop allows it
     assert found == for_voters | for_unfit_learners | for_separate_clusters | in_help

@@ -6,7 +6,7 @@ import os
 import socket
 import ssl
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Any, NoReturn, TypeVar
 from urllib.parse import urlsplit
@@ -187,9 +187,11 @@ def verified_get(url: str, path: str, config: ConnectionConfig, timeout: float) 
     return with_fallback(get, tls_context(config), config)
 
 
-def http_get(url: str, path: str, context: ssl.SSLContext | None, timeout: float) -> Response:
+def http_get(
+    url: str, path: str, context: ssl.SSLContext | None, timeout: float, headers: Mapping[str, str] | None = None
+) -> Response:
     """GET `path` on a connection of its own. Raises ValueError for a malformed URL, and otherwise as HttpClient."""
-    return HttpClient(*host_and_port(url), context).get(path, timeout)
+    return HttpClient(*host_and_port(url), context).get(path, timeout, headers)
 
 
 def fetch_certificates(url: str, context: ssl.SSLContext, timeout: float) -> list[x509.Certificate]:
@@ -259,6 +261,15 @@ def tls_context(config: ConnectionConfig) -> ssl.SSLContext:
     # enforce RFC 5280's profile, trusts an intermediate CA without its root, and rejects a host name in the CN.
     context.verify_flags = ssl.VERIFY_X509_TRUSTED_FIRST | ssl.VERIFY_X509_PARTIAL_CHAIN
     context.hostname_checks_common_name = False
+    _configure_client(context, config)
+    return context
+
+
+def unverified_tls_context(config: ConnectionConfig) -> ssl.SSLContext:
+    """Build a TLS context that presents the client certificate, and accepts any server. Raises InvalidConfiguration."""
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.check_hostname = False
+    context.verify_mode = ssl.CERT_NONE
     _configure_client(context, config)
     return context
 

@@ -20,6 +20,7 @@ class Section(Enum):
     LAST_SURVIVOR = (RUNBOOK, "Recover from the last surviving voter")
     NEW_MEMBER_UNREACHABLE = (RUNBOOK, Failure.NEW_MEMBER_UNREACHABLE.value)
     VERSION_GAP = ("etcd versions", "Do not skip a minor version")
+    VOTERS_EXIT = (RUNBOOK, "The voters exit after a learner is added")
 
     def __str__(self) -> str:
         page, heading = self.value

@@ -1,4 +1,4 @@
-"""Faults of a member's storage: a disk that hangs, and data that differs from the other members'."""
+"""Faults of a member's storage: a disk that hangs or is copied, and data that differs from the other members'."""
 
 from __future__ import annotations
 
@@ -20,6 +20,7 @@ from memberflow.local import loopback
 from memberflow.local.etcd_cluster import LocalMember
 from support.harness.core import Cluster, eventually
 from support.harness.etcd_tools import skip_unavailable
+from support.harness.member import Member
 
 _PTRACE_HINT = "Run `sudo sysctl kernel.yama.ptrace_scope=0`, or start a Docker container with `--cap-add SYS_PTRACE`."
 
@@ -61,6 +62,18 @@ def held_syscalls(pid: int, names: str, *options: str, seconds: int = 600) -> It
             yield
         finally:
             tracer.kill()
+
+
+def start_copy(original: Member, copy: LocalMember) -> None:
+    """Start `copy` with --force-new-cluster on a snapshot of the disk of `original`, which keeps running."""
+    copy.directory.mkdir(parents=True, exist_ok=True)
+    original.freeze()
+    try:
+        subprocess.run(["cp", "-a", "--sparse=always", original.directory / "data", copy.directory], check=True)
+    finally:
+        original.thaw()
+    copy.start({"ETCD_FORCE_NEW_CLUSTER": "true"})
+    copy.wait_until_serving()
 
 
 def diverge(cluster: Cluster, *odd: LocalMember, writes: int = 30) -> None:
