@@ -14,7 +14,8 @@ def test_every_change_is_refused_until_the_copy_is_gone(harness, tmp_path):
     cluster = harness.cluster()
     cluster.single_use = True
     voters = list(cluster.members)
-    original, new = follower(cluster), cluster.new_member()
+    original = follower(cluster)
+    new = cluster.new_member()
     start_copy(original, new)
     url = ("--peer-url", new.peer_url)
     for command in (

@@ -67,7 +67,8 @@ def test_copy_that_requires_a_client_certificate_is_found_only_with_a_trusted_on
         f"--peer-trusted-ca-file={folder}/ca.crt",
         "--peer-client-cert-auth",
     )
-    untrusted, missing = tmp_path / "untrusted.pem", tmp_path / "missing.pem"
+    untrusted = tmp_path / "untrusted.pem"
+    missing = tmp_path / "missing.pem"
     trustme.CA().issue_cert("worker").private_key_and_cert_chain_pem.write_to_path(untrusted)
     assert EtcdClient(cluster.access).voters_removed_at([url], status) == other_voters(status)
     for pem in (None, untrusted, missing):

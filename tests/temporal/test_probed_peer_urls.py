@@ -14,7 +14,8 @@ async def test_url_of_a_listed_member_is_skipped_but_hides_no_other(make_scenari
     scenario.cluster.start_copy(scenario.member("etcd-1").id, url("copy"))
     scenario.cluster.kill(scenario.member("etcd-3").id)
     probe = scenario.etcd.voters_removed_at = Mock(wraps=scenario.etcd.voters_removed_at)
-    old_id, peer_urls = scenario.member("etcd-3").id, (url("etcd-3"), url("copy"))
+    old_id = scenario.member("etcd-3").id
+    peer_urls = (url("etcd-3"), url("copy"))
     change = await scenario.start(ReplaceRequest(cluster=scenario.name, old=old_id, name="etcd-9", peer_urls=peer_urls))
     assert await failure_type(change, within=30) == "PeerURLConflict"
     assert probe.call_args.args[0] == [url("copy")]
