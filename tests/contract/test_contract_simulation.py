@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from contextlib import ExitStack, closing
 
 import pytest
@@ -13,6 +14,7 @@ from memberflow.etcd.stubs import rpc_pb2
 from memberflow.etcd.transport.errors import is_timeout
 from memberflow.etcd.transport.rpc import RpcClient
 from memberflow.membership.etcd import ConnectionConfig
+from memberflow.membership.model.status import State
 from memberflow.membership.reasons.etcd_errors import EtcdError
 from support.faults.disks import applying_its_log, defragmenting, diverge, hung_disk
 from support.faults.slow_link import SNAPSHOT_FLAGS, catching_up
@@ -75,11 +77,6 @@ def metrics_of(member) -> bytes:
     return RpcClient(ConnectionConfig((member.client_url,))).page(member.client_url, "/metrics", 3).body
 
 
-def is_connected_to_leader(cluster, member) -> bool:
-    leader = cluster.leader()
-    return cluster.id_of(member) in parsing.read_active_peers(cluster.id_of(leader), metrics_of(leader))
-
-
 @pytest.mark.parametrize("condition", CONDITIONS, ids=lambda condition: condition.name)
 def test_simulated_member_responds_like_a_real_one(harness, condition):
     simulation = Simulation(World(3, version="3.7.1", faults=frozenset({Fault(condition, (3,))})))
@@ -91,15 +88,22 @@ def test_simulated_member_responds_like_a_real_one(harness, condition):
         bring_into(condition, cluster, member, faults)
         # Bypass the relays, which would turn a refused connection into an error response.
         config = ConnectionConfig(tuple(m.client_url for m in cluster.members))
-        shared = SharedState(RpcClient(config))
-        actual = observe(EtcdClient(config, shared=shared), shared.rpc, cluster.id_of(member), member.client_url)
+        rpc = RpcClient(config)
+        member_id = cluster.id_of(member)
+
+        def observe_real_member() -> dict[str, object]:
+            return observe(EtcdClient(config, shared=SharedState(rpc)), rpc, member_id, member.client_url)
+
+        actual = observe_real_member()
         if condition is Condition.REPLAYING:
+            assert expected["state"] is State.UNKNOWN
             # A write to the congested stream times out after 5 s (`ConnWriteTimeout` in rafthttp/peer.go). The leader
             # then reports no connection until its next message gets through, although the member still responds to
             # heartbeats. The model check covers that phase by combining this condition with Flaw.UNDIALABLE.
-            actual["is connected to the leader"] = eventually(
-                lambda: is_connected_to_leader(cluster, member), f"the leader to reconnect to {member.name}", 30
-            )
+            # The member can also be silent for long enough to count as down ("Silent member" in docs/design.md).
+            deadline = time.monotonic() + 30
+            while actual != expected and time.monotonic() < deadline:
+                actual = observe_real_member()
     if condition is Condition.HUNG_DISK:
         # Real etcd does either, presumably depending on whether a database commit is pending when the disk hangs. The
         # simulation shows one after the other.
